@@ -13,6 +13,7 @@ part_lint() {
     step go vet -tags level2,planted ./replication/... ./server/sim
     step go run honnef.co/go/tools/cmd/staticcheck@v0.8.2 -tags $suite_tags "${packages[@]}"
     step go test -count=1 ./tools/docs ./tools/layers
+    step tests/compatibility/interfaces/compare.sh
     step shell_scripts
     step copyright_is_current
     step build_files_are_current

@@ -176,7 +176,7 @@ func (b *Backup) readAt(ctx context.Context, file int, p []byte, offset int64) e
 func (b *Backup) withContext(ctx context.Context, do func() error) error {
 	defer context.AfterFunc(ctx, b.Close)()
 	if err := do(); err != nil || ctx.Err() != nil {
-		return newOpError(errorContext{op: OpBackup}, b.address, nil, cmp.Or(ctx.Err(), err))
+		return newOpError(errorContext{op: opBackup}, b.address, nil, cmp.Or(ctx.Err(), err))
 	}
 	return nil
 }

@@ -100,7 +100,7 @@ func TestBackupFails(t *testing.T) {
 			err = b.ReadAt(t.Context(), 0, make([]byte, 9<<20), 0)
 			var op *OpError
 			require.ErrorAs(t, err, &op)
-			require.Equal(t, OpBackup, op.Op)
+			require.Equal(t, opBackup, op.Op)
 			if c.want != nil {
 				require.ErrorIs(t, err, c.want)
 			}

@@ -370,7 +370,7 @@ func (c *Client) Status(ctx context.Context) (Status, error) {
 
 func statusRequest() *request {
 	m := wire.CallRequest{Operation: api.GetStatus.Name, Argument: []byte("{}")}
-	return newRequest(errorContext{op: OpStatus}, m, wire.TypeCallResponse)
+	return newRequest(errorContext{op: opStatus}, m, wire.TypeCallResponse)
 }
 
 func parseStatus(payload []byte) (Status, error) {

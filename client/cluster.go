@@ -7,18 +7,14 @@ import (
 	"github.com/zue-log/zue/net/api"
 )
 
-// LogPosition identifies an entry of the replicated log, with a hash that covers it and all earlier entries.
-// [Client.HashAt] returns it so that the logs of two nodes can be compared.
-type LogPosition = api.LogHash
-
 // HashAt returns the position and chain hash of the log entry that contains a global offset (see [Log]), on the server
 // to which the client is connected. The chain hash covers all earlier entries, so two nodes with equal results received
 // the same log up to that point. This does not rule out damage on their disks, which only a read detects.
 //
 // All errors are [*OpError]s. If the log does not have the offset, the cause is a *wire.Error of code
 // [wire.CodeInvalidOffset].
-func (c *Client) HashAt(ctx context.Context, offset uint64) (LogPosition, error) {
-	return callAs(ctx, c, errorContext{op: OpHash, offset: offset}, api.GetHash, api.GlobalOffset{Offset: offset})
+func (c *Client) HashAt(ctx context.Context, offset uint64) (api.LogHash, error) {
+	return callAs(ctx, c, errorContext{op: opHash, offset: offset}, api.GetHash, api.GlobalOffset{Offset: offset})
 }
 
 // Transfer asks the leader to transfer leadership to the node with the given id. The id 0 selects the node with the
@@ -28,7 +24,7 @@ func (c *Client) HashAt(ctx context.Context, offset uint64) (LogPosition, error)
 // The client retries Transfer like [Partition.Append]. All errors are [*OpError]s. If the node cannot lead, the cause
 // is a *wire.Error of code [wire.CodeChangeRefused].
 func (c *Client) Transfer(ctx context.Context, node uint16) (uint16, error) {
-	next, err := callAs(ctx, c, errorContext{op: OpTransfer}, api.Transfer, api.NodeID{Node: node})
+	next, err := callAs(ctx, c, errorContext{op: opTransfer}, api.Transfer, api.NodeID{Node: node})
 	return next.Node, err
 }
 
@@ -39,7 +35,7 @@ func (c *Client) Transfer(ctx context.Context, node uint16) (uint16, error) {
 // All errors are [*OpError]s. If a node is not in the cluster, or too few nodes would be left, the cause is a
 // *wire.Error of code [wire.CodeChangeRefused].
 func (c *Client) Remove(ctx context.Context, nodes ...uint16) error {
-	return apply(ctx, c, OpRemove, api.RemoveNodes, api.NodeIDs{Nodes: nodes})
+	return apply(ctx, c, opRemove, api.RemoveNodes, api.NodeIDs{Nodes: nodes})
 }
 
 // AddNode allows a new node to join a cluster or a single server, or changes the address of an existing node. n.Leader
@@ -49,7 +45,7 @@ func (c *Client) Remove(ctx context.Context, nodes ...uint16) error {
 // All errors are [*OpError]s. If the node cannot join, the cause is a *wire.Error of code [wire.CodeChangeRefused].
 func (c *Client) AddNode(ctx context.Context, n api.NewNode) error {
 	n.Leader = cmp.Or(n.Leader, c.LeaderAddress())
-	return apply(ctx, c, OpAddNode, api.AddNode, n)
+	return apply(ctx, c, opAddNode, api.AddNode, n)
 }
 
 // RaiseLevel raises the cluster's format level, the equivalent of Kafka's metadata.version, and returns once the new
@@ -59,7 +55,7 @@ func (c *Client) AddNode(ctx context.Context, n api.NewNode) error {
 // All errors are [*OpError]s. If a member is down or does not know the level, the cause is a *wire.Error of code
 // [wire.CodeChangeRefused].
 func (c *Client) RaiseLevel(ctx context.Context, level uint8) error {
-	return apply(ctx, c, OpRaiseLevel, api.RaiseLevel, api.FormatLevel{Level: level})
+	return apply(ctx, c, opRaiseLevel, api.RaiseLevel, api.FormatLevel{Level: level})
 }
 
 // ClaimBucket confirms that the object storage bucket for backups and tiered storage belongs to this cluster. It is
@@ -69,5 +65,5 @@ func (c *Client) RaiseLevel(ctx context.Context, level uint8) error {
 //
 // All errors are [*OpError]s. If the leader refuses, the cause is a *wire.Error of code [wire.CodeChangeRefused].
 func (c *Client) ClaimBucket(ctx context.Context, acceptLoss bool) error {
-	return apply(ctx, c, OpClaimBucket, api.ClaimBucket, api.BucketClaim{AcceptLoss: acceptLoss})
+	return apply(ctx, c, opClaimBucket, api.ClaimBucket, api.BucketClaim{AcceptLoss: acceptLoss})
 }

@@ -335,7 +335,7 @@ func TestClusterRequests(t *testing.T) {
 
 	at, err := c.HashAt(ctx, 5)
 	require.NoError(t, err)
-	require.Equal(t, LogPosition{Index: 7, Term: 2, First: 5, Next: 6, ChainHash: at.ChainHash}, at,
+	require.Equal(t, api.LogHash{Index: 7, Term: 2, First: 5, Next: 6, ChainHash: at.ChainHash}, at,
 		"the log begins with a control entry")
 	_, err = c.HashAt(ctx, 10)
 	require.ErrorContains(t, err, "get chain hash at offset 10 from "+cluster.Addresses()[1]+": invalid_offset")

@@ -74,9 +74,9 @@ func dialConn(ctx context.Context, address string, opts Options) (*conn, error) 
 // parseHello decodes the server's hello, and refuses an older protocol, whose results the client would misread.
 func parseHello(payload []byte) (wire.HelloResponse, error) {
 	m, err := wire.Parse[wire.HelloResponse](payload)
-	if err == nil && m.Version < wire.ProtocolVersion {
+	if err == nil && m.Version < wire.MinProtocolVersion {
 		err = fmt.Errorf("the server speaks version %d, but this client needs version %d: upgrade the server",
-			m.Version, wire.ProtocolVersion)
+			m.Version, wire.MinProtocolVersion)
 	}
 	return m, err
 }

@@ -210,7 +210,7 @@ func TestRequestLargerThanTheWindow(t *testing.T) {
 }
 
 func TestOlderServerIsRefused(t *testing.T) {
-	hello := wire.HelloResponse{Version: wire.ProtocolVersion - 1}.AppendTo(nil)
+	hello := wire.HelloResponse{Version: wire.MinProtocolVersion - 1}.AppendTo(nil)
 	_, err := parseHello(hello[wire.HeaderSize+1:])
 	require.ErrorContains(t, err, "upgrade the server")
 }

@@ -43,10 +43,11 @@ var (
 	ErrCorrupt = errors.New("fetched records are damaged")
 )
 
-// Op is the operation that failed.
+// Op describes the operation that has failed. Compare it only with the constants below, because the descriptions of
+// other operations may change.
 type Op string
 
-// The operations of a client.
+// The operations that programs commonly tell apart.
 const (
 	// OpDial connects to a server.
 	OpDial Op = "connect"
@@ -56,44 +57,30 @@ const (
 	OpRead Op = "read"
 	// OpFetch fetches records.
 	OpFetch Op = "fetch"
-	// OpOffsetForTime finds an offset by time.
-	OpOffsetForTime Op = "find offset for time"
-	// OpStatus gets the status of a server.
-	OpStatus Op = "get status"
-	// OpEndOffset gets the current end offset.
-	OpEndOffset Op = "get end offset"
-	// OpProducerID gets an id for an idempotent producer.
-	OpProducerID Op = "get producer id"
-	// OpHash gets the hash of the log up to an entry, for comparing nodes.
-	OpHash Op = "get chain hash at"
-	// OpTransfer transfers leadership.
-	OpTransfer Op = "transfer leadership"
-	// OpRemove removes a node from the cluster.
-	OpRemove Op = "remove node"
-	// OpAddNode adds a node to the cluster, or changes its address.
-	OpAddNode Op = "add node"
-	// OpRaiseLevel raises the format level.
-	OpRaiseLevel Op = "raise format level"
-	// OpClaimBucket confirms that the backup bucket belongs to this cluster.
-	OpClaimBucket Op = "claim bucket"
-	// OpTopics looks up topics.
-	OpTopics Op = "get topics"
-	// OpCreateTopics creates topics.
-	OpCreateTopics Op = "create topic"
-	// OpDeleteTopics deletes topics.
-	OpDeleteTopics Op = "delete topic"
-	// OpSetPartitions sets the number of partitions of a topic.
-	OpSetPartitions Op = "add partitions to topic"
-	// OpAlterTopics changes settings of topics.
-	OpAlterTopics Op = "change topic"
-	// OpChangeUser adds, changes or deletes a user.
-	OpChangeUser Op = "change user"
-	// OpUsers lists the users.
-	OpUsers Op = "get users"
-	// OpBackup reads the files of a log.
-	OpBackup Op = "back up"
 	// OpTrim removes the records of a partition before an offset.
 	OpTrim Op = "remove records before"
+)
+
+// The other operations, as they appear in error messages.
+const (
+	opOffsetForTime Op = "find offset for time"
+	opStatus        Op = "get status"
+	opEndOffset     Op = "get end offset"
+	opProducerID    Op = "get producer id"
+	opHash          Op = "get chain hash at"
+	opTransfer      Op = "transfer leadership"
+	opRemove        Op = "remove node"
+	opAddNode       Op = "add node"
+	opRaiseLevel    Op = "raise format level"
+	opClaimBucket   Op = "claim bucket"
+	opTopics        Op = "get topics"
+	opCreateTopics  Op = "create topic"
+	opDeleteTopics  Op = "delete topic"
+	opSetPartitions Op = "add partitions to topic"
+	opAlterTopics   Op = "change topic"
+	opChangeUser    Op = "change user"
+	opUsers         Op = "get users"
+	opBackup        Op = "back up"
 )
 
 // OpError describes a failed request. It wraps the underlying cause, so [errors.As] finds a *wire.Error that the server
@@ -104,7 +91,7 @@ type OpError struct {
 	Op Op
 	// Address is the server's address.
 	Address string
-	// Offset is the requested offset, for OpRead, OpFetch, OpHash and OpTrim only.
+	// Offset is the requested offset, if the operation has one, as OpRead and OpFetch do.
 	Offset uint64
 	// Partition is the partition that the request concerns, such as "orders/2". It is "" for partition 0 of the topic
 	// "default", and for requests that do not concern a single partition.
@@ -122,7 +109,7 @@ type OpError struct {
 type errorContext struct {
 	op        Op
 	partition *Partition // nil: the request concerns no partition, or several
-	offset    uint64     // for OpRead, OpFetch, OpHash and OpTrim
+	offset    uint64     // for OpRead, OpFetch, opHash and OpTrim
 }
 
 // newOpError wraps err with the request's operation, partition and offset from s, and with the server's address.
@@ -151,7 +138,7 @@ func namedLeader(err error) string {
 func (e *OpError) Error() string {
 	text := string(e.Op)
 	switch e.Op {
-	case OpRead, OpFetch, OpHash, OpTrim:
+	case OpRead, OpFetch, opHash, OpTrim:
 		text += fmt.Sprintf(" offset %d", e.Offset)
 	}
 	if e.Partition != "" {
@@ -175,7 +162,7 @@ func preposition(op Op) string {
 	switch op {
 	case OpDial, OpAppend:
 		return " to "
-	case OpRead, OpFetch, OpOffsetForTime, OpStatus, OpEndOffset, OpProducerID, OpHash, OpTopics, OpUsers, OpBackup:
+	case OpRead, OpFetch, opOffsetForTime, opStatus, opEndOffset, opProducerID, opHash, opTopics, opUsers, opBackup:
 		return " from "
 	}
 	return " via "

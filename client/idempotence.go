@@ -35,7 +35,7 @@ func (p *Producer) assignSequence(b *outBatch) error {
 
 // requestProducerID gets a producer id from the leader.
 func (c *Client) requestProducerID(ctx context.Context) (producerID, error) {
-	r := newRequest(errorContext{op: OpProducerID}, wire.ProducerRequest{}, wire.TypeProducerResponse)
+	r := newRequest(errorContext{op: opProducerID}, wire.ProducerRequest{}, wire.TypeProducerResponse)
 	// Retries are safe, because an unused id does no harm.
 	m, err := doRequest(ctx, c.leaderLink, r, wire.Parse[wire.ProducerResponse])
 	if refusedWith(err, wire.CodeQuorumFailed, wire.CodeReplicationTimeout) {

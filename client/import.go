@@ -25,7 +25,7 @@ func (c *Client) BeginImport(ctx context.Context, name, source string, partition
 		Import:     true,
 		Source:     source,
 	}
-	return c.changeTopics(ctx, OpCreateTopics, change, []string{name})
+	return c.changeTopics(ctx, opCreateTopics, change, []string{name})
 }
 
 // FinishImports turns topics created by [Client.BeginImport] into ordinary, writable topics. Up to [api.MaxTopics] of
@@ -34,14 +34,14 @@ func (c *Client) BeginImport(ctx context.Context, name, source string, partition
 // topics maps each name to the [Partition.Number] of the topic's first partition. A topic that has been deleted and
 // re-created has a different number, and fails with [ErrUnknownTopic]. Other errors are as for [Client.CreateTopics].
 func (c *Client) FinishImports(ctx context.Context, topics map[string]uint32) error {
-	return c.sendChanges(ctx, OpAlterTopics, importChanges(api.AlterTopic, topics))
+	return c.sendChanges(ctx, opAlterTopics, importChanges(api.AlterTopic, topics))
 }
 
 // AbortImports deletes topics whose import is unfinished. Unlike [Client.DeleteTopics], it refuses ordinary topics.
 // topics maps each name to the [Partition.Number] of the topic's first partition, which guards against deleting a
 // re-created topic, or to 0 to skip that check.
 func (c *Client) AbortImports(ctx context.Context, topics map[string]uint32) error {
-	return c.sendChanges(ctx, OpDeleteTopics, importChanges(api.DeleteTopic, topics))
+	return c.sendChanges(ctx, opDeleteTopics, importChanges(api.DeleteTopic, topics))
 }
 
 // importChanges builds the changes that finish (AlterTopic) or abort (DeleteTopic) the import of topics, sorted by

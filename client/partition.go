@@ -173,7 +173,7 @@ func (p *Partition) offsetForTime(ctx context.Context, l *link, t time.Time) (ui
 	if time.UnixMilli(ms).Before(t) {
 		ms++
 	}
-	s := errorContext{op: OpOffsetForTime, partition: p}
+	s := errorContext{op: opOffsetForTime, partition: p}
 	r := newRequest(s, wire.OffsetForTimeRequest{Partition: p.number, Timestamp: ms}, wire.TypeOffsetForTimeResponse)
 	m, err := doWithCatchUp(ctx, l, r, wire.Parse[wire.OffsetForTimeResponse])
 	return m.Offset, err
@@ -208,7 +208,7 @@ func (p *Partition) EndOffset(ctx context.Context) (uint64, error) {
 
 // readIndexRequest builds a request that makes a server catch up with the leader and return the partition's end offset.
 func (p *Partition) readIndexRequest() *request {
-	s := errorContext{op: OpEndOffset, partition: p}
+	s := errorContext{op: opEndOffset, partition: p}
 	return newRequest(s, wire.ReadIndexRequest{Partition: p.number}, wire.TypeReadIndexResponse)
 }
 

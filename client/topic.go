@@ -104,7 +104,7 @@ func (t *Topic) find(ctx context.Context, usage bool) (api.Topic, error) {
 	found, err := t.client.findTopic(ctx, t.name, usage)
 	// Partition numbers are unique in the cluster and never reused, so a re-created topic has different ones.
 	if err == nil && found.Partitions[0].Number != (*t.partitions.Load())[0].number {
-		err = newOpError(errorContext{op: OpTopics}, t.client.Address(), nil, &UnknownTopicError{Topic: t.name})
+		err = newOpError(errorContext{op: opTopics}, t.client.Address(), nil, &UnknownTopicError{Topic: t.name})
 	}
 	return found, err
 }
@@ -126,7 +126,7 @@ func (t *Topic) Partition(index int) (*Partition, error) {
 	if len(partitions) == 1 {
 		which = "has only partition 0"
 	}
-	return nil, newOpError(errorContext{op: OpTopics}, t.client.Address(), nil, &wire.Error{
+	return nil, newOpError(errorContext{op: opTopics}, t.client.Address(), nil, &wire.Error{
 		Code: wire.CodeUnknownTopic, Message: fmt.Sprintf("topic %q has no partition %d: it %s", t.name, index, which),
 	})
 }

@@ -40,7 +40,7 @@ func (c *Client) listTopics(ctx context.Context, usage bool) iter.Seq2[api.Topic
 		after := ""
 		for {
 			lookup := api.TopicLookup{After: after, Usage: usage}
-			found, err := callAs(ctx, c, errorContext{op: OpTopics}, api.LookUpTopics, lookup)
+			found, err := callAs(ctx, c, errorContext{op: opTopics}, api.LookUpTopics, lookup)
 			if err != nil {
 				yield(api.Topic{}, err)
 				return
@@ -61,7 +61,7 @@ func (c *Client) listTopics(ctx context.Context, usage bool) iter.Seq2[api.Topic
 // findTopic looks up a topic by name, including offsets, sizes and settings if usage is true.
 func (c *Client) findTopic(ctx context.Context, name string, usage bool) (api.Topic, error) {
 	lookup := api.TopicLookup{Names: []string{name}, Usage: usage}
-	r, err := newCall(c.readLink, errorContext{op: OpTopics}, api.LookUpTopics, lookup)
+	r, err := newCall(c.readLink, errorContext{op: opTopics}, api.LookUpTopics, lookup)
 	if err != nil {
 		return api.Topic{}, err
 	}
@@ -110,13 +110,13 @@ func (c *Client) CreateTopics(ctx context.Context, partitions int, names ...stri
 // CreateTopicsWith is like [Client.CreateTopics], for topics with settings.
 func (c *Client) CreateTopicsWith(ctx context.Context, partitions int, s Settings, names ...string) error {
 	change := api.TopicChange{Op: api.CreateTopic, Partitions: clampUint32(partitions), Settings: s.changes()}
-	return c.changeTopics(ctx, OpCreateTopics, change, names)
+	return c.changeTopics(ctx, opCreateTopics, change, names)
 }
 
 // AlterTopics changes settings of topics. Other settings keep their values. [Client.CreateTopics] lists
 // the errors.
 func (c *Client) AlterTopics(ctx context.Context, s Settings, names ...string) error {
-	return c.changeTopics(ctx, OpAlterTopics, api.TopicChange{Op: api.AlterTopic, Settings: s.changes()}, names)
+	return c.changeTopics(ctx, opAlterTopics, api.TopicChange{Op: api.AlterTopic, Settings: s.changes()}, names)
 }
 
 // changes converts the settings to the form that a request needs, sorted by name.
@@ -130,7 +130,7 @@ func (s Settings) changes() (changes []api.SettingChange) {
 // DeleteTopics deletes topics with all their records. The topic "default" cannot be deleted. Errors are like those of
 // [Client.CreateTopics].
 func (c *Client) DeleteTopics(ctx context.Context, names ...string) error {
-	return c.changeTopics(ctx, OpDeleteTopics, api.TopicChange{Op: api.DeleteTopic}, names)
+	return c.changeTopics(ctx, opDeleteTopics, api.TopicChange{Op: api.DeleteTopic}, names)
 }
 
 // SetPartitions increases the number of partitions of a topic. Most keys then map to a different partition (see
@@ -138,7 +138,7 @@ func (c *Client) DeleteTopics(ctx context.Context, names ...string) error {
 // [Client.CreateTopics].
 func (c *Client) SetPartitions(ctx context.Context, name string, partitions int) error {
 	change := api.TopicChange{Op: api.GrowTopic, Partitions: clampUint32(partitions)}
-	return c.changeTopics(ctx, OpSetPartitions, change, []string{name})
+	return c.changeTopics(ctx, opSetPartitions, change, []string{name})
 }
 
 // changeTopics makes the same change to all named topics.
@@ -245,7 +245,7 @@ func (c *Client) clearRetryErrors(ctx context.Context, changes []api.TopicChange
 // describeSomeTopics looks up topics with their settings, in the order of names. It returns as many as the server puts
 // into one response, and at least one.
 func describeSomeTopics(ctx context.Context, l *link, names []string) ([]api.Topic, error) {
-	r, err := newCall(l, errorContext{op: OpTopics}, api.LookUpTopics, api.TopicLookup{Names: names, Usage: true})
+	r, err := newCall(l, errorContext{op: opTopics}, api.LookUpTopics, api.TopicLookup{Names: names, Usage: true})
 	if err != nil {
 		return nil, err
 	}
@@ -305,7 +305,7 @@ func (e TopicErrors) Unwrap() []error {
 
 // TopicError says why a topic could not be changed.
 type TopicError struct {
-	Op    Op // [OpCreateTopics], [OpDeleteTopics], [OpSetPartitions] or [OpAlterTopics]
+	Op    Op // such as "create topic"
 	Topic string
 	// Err is the server's reason. Its code is [wire.CodeTopicExists], [wire.CodeUnknownTopic] or
 	// [wire.CodeInvalidTopic].

@@ -29,14 +29,14 @@ func (c *Client) SetPassword(ctx context.Context, name, password string) error {
 // setCredential derives SCRAM credentials from password, and sends them with op, which adds a user or sets a password.
 func (c *Client) setCredential(ctx context.Context, op api.Op[api.Password, api.None], name, password string) error {
 	if password == "" {
-		return &OpError{Op: OpChangeUser, Address: c.Address(), Err: errors.New("the password must not be empty")}
+		return &OpError{Op: opChangeUser, Address: c.Address(), Err: errors.New("the password must not be empty")}
 	}
-	return apply(ctx, c, OpChangeUser, op, api.Password{User: name, Credentials: scram.NewCredentials(password)})
+	return apply(ctx, c, opChangeUser, op, api.Password{User: name, Credentials: scram.NewCredentials(password)})
 }
 
 // DeleteUser deletes a user and their tokens, and ends their sessions. Errors are as for [Client.AddUser].
 func (c *Client) DeleteUser(ctx context.Context, name string) error {
-	return apply(ctx, c, OpChangeUser, api.DeleteUser, api.UserName{User: name})
+	return apply(ctx, c, opChangeUser, api.DeleteUser, api.UserName{User: name})
 }
 
 // Grant adds ACLs to a principal, such as "User:shop" or "Role:billing", all in one step. They also apply to
@@ -45,7 +45,7 @@ func (c *Client) Grant(ctx context.Context, principal string, acls ...api.ACL) e
 	if len(acls) == 0 {
 		return nil
 	}
-	return apply(ctx, c, OpChangeUser, api.CreateACLs, api.PrincipalACLs{Principal: principal, ACLs: acls})
+	return apply(ctx, c, opChangeUser, api.CreateACLs, api.PrincipalACLs{Principal: principal, ACLs: acls})
 }
 
 // Revoke removes ACLs from a principal. It changes nothing unless the principal has exactly these ACLs among its own.
@@ -54,27 +54,27 @@ func (c *Client) Revoke(ctx context.Context, principal string, acls ...api.ACL) 
 	if len(acls) == 0 {
 		return nil
 	}
-	return apply(ctx, c, OpChangeUser, api.DeleteACLs, api.PrincipalACLs{Principal: principal, ACLs: acls})
+	return apply(ctx, c, opChangeUser, api.DeleteACLs, api.PrincipalACLs{Principal: principal, ACLs: acls})
 }
 
 // AssignRole gives a user a role, such as [api.AdminRole]. Errors are as for [Client.AddUser].
 func (c *Client) AssignRole(ctx context.Context, user, role string) error {
-	return apply(ctx, c, OpChangeUser, api.AssignRole, api.UserRole{User: user, Role: role})
+	return apply(ctx, c, opChangeUser, api.AssignRole, api.UserRole{User: user, Role: role})
 }
 
 // UnassignRole takes a role from a user. Errors are as for [Client.AddUser].
 func (c *Client) UnassignRole(ctx context.Context, user, role string) error {
-	return apply(ctx, c, OpChangeUser, api.UnassignRole, api.UserRole{User: user, Role: role})
+	return apply(ctx, c, opChangeUser, api.UnassignRole, api.UserRole{User: user, Role: role})
 }
 
 // DeleteRole deletes the ACLs of a role, and takes it from all users. Errors are as for [Client.AddUser].
 func (c *Client) DeleteRole(ctx context.Context, role string) error {
-	return apply(ctx, c, OpChangeUser, api.DeleteRole, api.RoleName{Role: role})
+	return apply(ctx, c, opChangeUser, api.DeleteRole, api.RoleName{Role: role})
 }
 
 // CanI says whether the client, or another user, may do something, and which ACL decides. All errors are [*OpError]s.
 func (c *Client) CanI(ctx context.Context, q api.AccessQuery) (api.Decision, error) {
-	return callAs(ctx, c, errorContext{op: OpUsers}, api.CanI, q)
+	return callAs(ctx, c, errorContext{op: opUsers}, api.CanI, q)
 }
 
 // TokenOptions describe a new token. The zero value is a token without a label that never expires.
@@ -96,7 +96,7 @@ func (c *Client) CreateToken(ctx context.Context, user string, o TokenOptions) (
 	if !o.Expires.IsZero() {
 		m.Expires = &o.Expires
 	}
-	created, err := callAs(ctx, c, errorContext{op: OpChangeUser}, api.CreateToken, m)
+	created, err := callAs(ctx, c, errorContext{op: opChangeUser}, api.CreateToken, m)
 	if err != nil {
 		return "", "", err
 	}
@@ -106,7 +106,7 @@ func (c *Client) CreateToken(ctx context.Context, user string, o TokenOptions) (
 // RevokeToken deletes the user's token with the given id, and ends the sessions that use it. [Client.Users] lists the
 // ids. Users may revoke their own tokens. Errors are as for [Client.AddUser].
 func (c *Client) RevokeToken(ctx context.Context, user, id string) error {
-	return apply(ctx, c, OpChangeUser, api.RevokeToken, api.TokenID{User: user, ID: id})
+	return apply(ctx, c, opChangeUser, api.RevokeToken, api.TokenID{User: user, ID: id})
 }
 
 // Users returns all users with their roles, ACLs and tokens, sorted by name. Without the describe permission on the
@@ -114,7 +114,7 @@ func (c *Client) RevokeToken(ctx context.Context, user, id string) error {
 func (c *Client) Users(ctx context.Context) (all []api.User, err error) {
 	var page api.UserList
 	for {
-		page, err = callAs(ctx, c, errorContext{op: OpUsers}, api.ListUsers, api.NamePage{After: page.Next})
+		page, err = callAs(ctx, c, errorContext{op: opUsers}, api.ListUsers, api.NamePage{After: page.Next})
 		if err != nil {
 			return nil, err
 		}
@@ -130,7 +130,7 @@ func (c *Client) Users(ctx context.Context) (all []api.User, err error) {
 func (c *Client) Roles(ctx context.Context) (all []api.Role, err error) {
 	var page api.RoleList
 	for {
-		page, err = callAs(ctx, c, errorContext{op: OpUsers}, api.ListRoles, api.NamePage{After: page.Next})
+		page, err = callAs(ctx, c, errorContext{op: opUsers}, api.ListRoles, api.NamePage{After: page.Next})
 		if err != nil {
 			return nil, err
 		}

@@ -250,10 +250,8 @@ func backupStatus(o *replication.Backup, uploads *replication.BackupStatus) *api
 		Differs:         uploads.BucketsDiffer(),
 		LogDamaged:      storage.DamageIn(uploads.Err) != nil,
 	}
-	if !uploads.OldestBaseBackup.IsZero() {
-		st.OldestBaseBackup = uploads.OldestBaseBackup.UnixMilli()
-		st.NewestBaseBackup = uploads.NewestBaseBackup.UnixMilli()
-	}
+	st.OldestBaseBackup = uploads.OldestBaseBackup.UTC()
+	st.NewestBaseBackup = uploads.NewestBaseBackup.UTC()
 	return st
 }
 

@@ -176,7 +176,7 @@ func TestBucketInsideDataDirectory(t *testing.T) {
 func TestForgottenBucketFlag(t *testing.T) {
 	t.Parallel()
 	n := startCluster(t, 1, tierTo(t.TempDir())).nodes[0]
-	n.awaitBucket("a base backup", func(b *api.BucketStatus) bool { return b.NewestBaseBackup > 0 })
+	n.awaitBucket("a base backup", func(b *api.BucketStatus) bool { return !b.NewestBaseBackup.IsZero() })
 	for _, intended := range []bool{false, true} {
 		n.stop()
 		n.tune = func(o *MemberOptions) { o.Server.NoBucket = intended }

@@ -64,7 +64,7 @@ func (in *instance) spaceProblem() string {
 func (in *instance) hostStatus() api.HostStatus {
 	o := &in.member.opts
 	h := in.diskStatus()
-	h.Now = time.Now().UnixMilli()
+	h.Now = time.Now().UTC()
 	h.MaxFiles = maxFiles()
 	h.Settings = map[string]string{
 		"sync":                             o.Storage.Sync.String(),

@@ -55,7 +55,7 @@ func TestDoctorReportsExpiringCertificates(t *testing.T) {
 			continue
 		}
 		require.Contains(t, problems, filepath.Join(dir, short))
-		require.Equal(t, soon.Unix(), st.Security.FirstExpiry)
+		require.Equal(t, soon.Unix(), st.Security.FirstExpiry.Unix())
 	}
 }
 

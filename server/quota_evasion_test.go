@@ -120,7 +120,7 @@ func TestQuotaChargesTheRecordThatIsRead(t *testing.T) {
 	root := newAPI(t, c.led.addr).as("root")
 	root.want(http.StatusOK, "GET /v1/topics/a/records?offset=1000", "")
 	root.want(http.StatusOK, "GET /v1/topics/a/records?order=newest&limit=1", "")
-	require.Regexp(t, `zue_user_bytes_out_total{user="root"} 40\d\d\d\n`, root.want(http.StatusOK, "GET /metrics", ""))
+	require.Regexp(t, `zue_user_read_bytes_total{user="root"} 40\d\d\d\n`, root.want(http.StatusOK, "GET /metrics", ""))
 }
 
 func TestQuotaRefundsAnIncompleteRequest(t *testing.T) {

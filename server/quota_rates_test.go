@@ -306,8 +306,8 @@ func TestByteRatesInACluster(t *testing.T) {
 
 	metrics := newAPI(t, c.led.addr).as("root").want(http.StatusOK, "GET /metrics", "")
 	for _, want := range []string{
-		`zue_user_bytes_in_total{user="writer"} 20\d\d\d\n`, `zue_user_throttled_total{user="writer"} 3\n`,
-		`zue_user_bytes_out_total{user="root"} 20\d\d\d\n`, `zue_topic_read_bytes_total{topic="mine"} 20\d\d\d\n`,
+		`zue_user_appended_bytes_total{user="writer"} 20\d\d\d\n`, `zue_user_throttled_total{user="writer"} 3\n`,
+		`zue_user_read_bytes_total{user="root"} 20\d\d\d\n`, `zue_topic_read_bytes_total{topic="mine"} 20\d\d\d\n`,
 	} {
 		require.Regexp(t, want, metrics)
 	}

@@ -378,7 +378,7 @@ func TestStatusAndHello(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, wire.HelloResponse{Version: wire.ProtocolVersion, Server: "zue-server/" + Version}, h)
 	p.send(wire.HelloRequest{Version: 1})
-	require.Equal(t, wire.Refusal{Code: wire.CodeInvalidMessage, Message: "hello with version 1: this server needs version 4, so upgrade the client"}, p.refusal())
+	require.Equal(t, wire.Refusal{Code: wire.CodeInvalidMessage, Message: "hello with version 1: this server needs version 5, so upgrade the client"}, p.refusal())
 	p.batch(encoded(batch.CodecNone, "a", "b"))
 	p.send(callOf(api.GetStatus, api.None{}))
 	m, err := wire.Parse[wire.CallResponse](p.frame().Payload)

@@ -36,3 +36,8 @@ func TestFlagsReferencePage(t *testing.T) {
 	reference.Check(t, "flags-client.md", records)
 	reference.Check(t, "flags-client-admin.md", admin)
 }
+
+func TestFlagsInterface(t *testing.T) {
+	t.Parallel()
+	reference.CheckInterface(t, "zue-client", reference.CommandFacts(newRoot(new(cli.App))))
+}

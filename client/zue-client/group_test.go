@@ -107,18 +107,18 @@ member            partitions  to give up  to get  subscription
 worker/127.0.0.1  1           0           0       default
 `), run("", "group describe billing"))
 	require.Contains(t, run("", "group describe billing --json").stdout,
-		`"lag":2,"client":"worker","host":"/127.0.0.1"}`)
+		`"client_id":"worker","host":"127.0.0.1","assignment":[{"topic":"default","partitions":[0]}]`)
 	for _, command := range []string{"reset billing --to 0", "delete billing", "delete billing --topic default"} {
 		require.Contains(t, run("", "group "+command).stderr,
 			`zue-client: group "billing" has members: stop them first`, command)
 	}
 	require.Contains(t, run("", "group reset billing --to 0 --dry-run").stderr, "has members")
-	require.Contains(t, run("", "group reset audit --to-group billing --json").stdout, `"old":3,"new":1`)
+	require.Contains(t, run("", "group reset audit --to-group billing --json").stdout, `"from":3,"to":1`)
 	require.Contains(t, run("", "consume default -g billing").stderr,
 		`all partitions are assigned to other members of group "billing"`)
 
 	require.NoError(t, member.LeaveGroupContext(t.Context()))
-	require.Contains(t, run("", "group reset billing --to 2 --json").stdout, `"old":1,"new":2`)
+	require.Contains(t, run("", "group reset billing --to 2 --json").stdout, `"from":1,"to":2`)
 	require.Contains(t, run("", "group list --json").stdout, `"type":"consumer","state":"Empty","members":0,"lag":1}`)
 	require.Equal(t, ok("c\n"), run("", "consume default -g billing"))
 	require.NoError(t, joinGroup(t, port, "billing", kgo.ServerSideBalancer()).LeaveGroupContext(t.Context()))
@@ -163,7 +163,7 @@ b/127.0.0.1               0           0           2       pattern ord.*
 	require.NoError(t, err)
 	require.Contains(t, run("", "group describe g").stdout,
 		"c/127.0.0.1 (classic)     1           0           0       default\n")
-	require.Contains(t, run("", "group describe g --json").stdout, `"classic":true`)
+	require.Contains(t, run("", "group describe g --json").stdout, `"type":"classic"`)
 }
 
 func TestGroupAlter(t *testing.T) {
@@ -184,7 +184,7 @@ func TestGroupAlter(t *testing.T) {
 	require.Equal(t, exitOK, run("", "group alter a=b "+session+"=").code)
 	require.Contains(t, run("", "group alter a=b "+session+"=1s").stderr,
 		`group "a=b": `+session+"=1000 must be greater than "+heartbeat+"=1000")
-	require.Contains(t, run("", "group describe a=b --json").stdout, "}\n"+`{"settings":{"`+heartbeat+`":"1000"}}`+"\n")
+	require.Contains(t, run("", "group describe a=b --json").stdout, `,"settings":{"`+heartbeat+`":"1000"}}`+"\n")
 	for _, args := range []string{"", "g", "g other", "g " + session + "=soon"} {
 		require.Equal(t, exitUsage, run("", "group alter "+args).code, args)
 	}
@@ -267,12 +267,12 @@ func TestResetHasOneRule(t *testing.T) {
 		commitOffset(t, port, "g", 1)
 		require.Contains(t, reset("500"),
 			"offset 500 of default/0: must be between its first offset, 0, and its end, 3")
-		require.Contains(t, run("", "group describe g --json").stdout, `"committed":1,`)
+		require.Contains(t, run("", "group describe g --json").stdout, `"offset":1,`)
 		for _, c := range []struct{ to, want string }{
 			{"earliest", "0"}, {"latest", "3"}, {"start", "0"}, {"end", "3"}, {"2", "2"},
 		} {
 			reset(c.to)
-			require.Contains(t, run("", "group describe g --json").stdout, `"committed":`+c.want, c.to)
+			require.Contains(t, run("", "group describe g --json").stdout, `"offset":`+c.want, c.to)
 		}
 	}
 }

@@ -30,7 +30,7 @@ func TestLoginAndLogout(t *testing.T) {
 		Server: server.Options{OIDC: server.OIDCOptions{Issuer: issuer, Audience: "zue", ClientID: "zue-login", RolesClaim: "groups"}},
 	})
 	harness.Eventually(t, "a ready node", m.Ready)
-	harness.AwaitCount(t, "the keys", 1, func() int64 { return m.Status().Security.OIDCKeysFetched })
+	harness.AwaitCount(t, "the keys", 1, func() int64 { return max(m.Status().Security.OIDCKeysFetched.Unix(), 0) })
 	t.Setenv("XDG_CONFIG_HOME", config)
 	t.Setenv("ZUE_NODES", m.Addr().String())
 	t.Cleanup(http.DefaultClient.CloseIdleConnections)

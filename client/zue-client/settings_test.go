@@ -40,7 +40,7 @@ remote.log.delete.on.disable     false (default)
 	require.Equal(t, ok(`{"topic":"orders","partitions":8,"settings":{"retention.ms":"5"}}`+"\n"),
 		ignoreStderr(at(t, s, "topic alter", "orders retention.ms=5 --partitions 8 --json")))
 	require.Contains(t, at(t, s, "topic describe", "orders --json").stdout,
-		`"settings":[{"name":"retention.ms","value":"5","default":false},`)
+		`"settings":[{"name":"retention.ms","value":"5","overridden":true},`)
 
 	requireFailure(t, s, `change topic "orders": retention.ms=-2: must be a number of at least 0, or -1 for no limit`,
 		at(t, s, "topic alter", "orders retention.ms=-2"))

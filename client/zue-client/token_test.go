@@ -39,7 +39,7 @@ func TestTokenCommands(t *testing.T) {
 	require.Regexp(t, `^id +user +created +expires +label +roles\n`+id+` +shop +\S+Z +never +till +-\n$`,
 		as(shop, exitOK, "token list").stdout)
 	require.Regexp(t, `(?s)`+other.ID+`.*`+id, as(key, exitOK, "token list").stdout)
-	require.Regexp(t, `^\[{"id":"`+other.ID+`","user":"root","created":"\S+","expires":"`+other.Expires+`","expired":false}]\n$`,
+	require.Regexp(t, `^{"id":"`+other.ID+`","user":"root","created":"\S+","expires":"`+other.Expires+`","expired":false}\n$`,
 		as(key, exitOK, "token list root --json").stdout)
 	completed := runCommand(t.Context(), nil, append(append([]string{"__complete", "token", "revoke"}, shop...), "")...)
 	require.Equal(t, id+"\n:4\n", completed.stdout)
@@ -53,5 +53,5 @@ func TestTokenCommands(t *testing.T) {
 
 	require.Equal(t, "revoked token "+id+" of shop\n", as(shop, exitOK, "token revoke "+id).stdout)
 	require.Equal(t, "revoked token "+other.ID+" of root\n", as(key, exitOK, "token revoke "+other.Token).stdout)
-	require.Equal(t, "[]\n", as(key, exitOK, "token list --json").stdout)
+	require.Empty(t, as(key, exitOK, "token list --json").stdout)
 }

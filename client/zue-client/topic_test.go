@@ -50,7 +50,7 @@ users    1           0        0 B    compact, 7d, 1GiB
 3          0      1    51 B
 `)
 	require.Contains(t, at(t, s, "topic describe", "users --json").stdout, `{"topic":"users","partitions":[{"partition":0,"log_start_offset":0,"last_stable_offset":0,"end_offset":0,"bytes":0}],`+
-		`"settings":[{"name":"retention.ms","value":"604800000","default":false},{"name":"retention.bytes",`)
+		`"settings":[{"name":"retention.ms","value":"604800000","overridden":true},{"name":"retention.bytes",`)
 	requireFailure(t, s, `get topics from HOST: unknown_topic: topic "lost" does not exist`+"\nhint: \"zue-client topic list\"", at(t, s, "topic describe", "lost"))
 
 	require.Equal(t, result{exitOK, "topic orders has 8 partitions\n",

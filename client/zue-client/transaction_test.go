@@ -217,9 +217,9 @@ func TestGroupLagWithOpenTransaction(t *testing.T) {
 	end := s.begin("open", "default", "b", "c")
 	require.Contains(t, s.run("group reset", "billing", "default", "--to", "2", "--create").stderr, "and its end, 1")
 	commitOffset(t, s.port, "billing", 2) // as a reader of uncommitted records may
-	require.Contains(t, s.run("group describe", "billing", "--json").stdout, `"committed":2,"end_offset":1,"lag":0}`)
+	require.Contains(t, s.run("group describe", "billing", "--json").stdout, `"offset":2,"end_offset":1,"lag":0}`)
 	for _, c := range []struct{ to, want string }{
-		{"earliest", `"committed":0,"end_offset":1,"lag":1}`}, {"2100-01-01", `"committed":1,"end_offset":1,"lag":0}`}, {"latest", `"committed":1,"end_offset":1,"lag":0}`},
+		{"earliest", `"offset":0,"end_offset":1,"lag":1}`}, {"2100-01-01", `"offset":1,"end_offset":1,"lag":0}`}, {"latest", `"offset":1,"end_offset":1,"lag":0}`},
 	} {
 		require.Equal(t, exitOK, s.run("group reset", "billing", "default", "--to", c.to).code)
 		require.Contains(t, s.run("group describe", "billing", "--json").stdout, c.want)

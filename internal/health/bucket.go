@@ -24,7 +24,7 @@ func (c *Cluster) Bucket() (found []Problem) {
 	case b.Problem != "":
 		add("a request to the bucket %s has failed (%s): if this lasts, check the bucket, "+
 			"and the permissions to write, list and delete", b.Location, b.Problem)
-	case isLate(b) && b.NewestBaseBackup == 0:
+	case isLate(b) && b.NewestBaseBackup.IsZero():
 		add("the first base backup for the bucket %s is still being uploaded after %s, "+
 			"so no restore is possible yet: let it finish", b.Location, lag(b))
 	case isLate(b):

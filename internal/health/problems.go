@@ -227,7 +227,7 @@ func (c *Cluster) differences() (found []Problem) {
 		for name := range n.Status.Host.Settings {
 			settings[name] = true
 		}
-		clocks = append(clocks, time.UnixMilli(n.Status.Host.Now).Sub(n.Received))
+		clocks = append(clocks, n.Status.Host.Now.Sub(n.Received))
 	}
 	for _, name := range slices.Sorted(maps.Keys(settings)) {
 		label := name

@@ -29,6 +29,17 @@ func DecodeWithIntegers(text []byte, object any) error {
 	return describe(text, json.Unmarshal(text, object, json.RejectUnknownMembers(true), anyNotation))
 }
 
+// ParseResponse decodes a record in a response of the HTTP API. Unlike [ParseJSON], it ignores unknown members, which a
+// newer server may add.
+func ParseResponse(text []byte) (Record, error) {
+	var in Object
+	if err := describe(text, json.Unmarshal(text, &in)); err != nil {
+		return Record{}, err
+	}
+	const defaultTimestamp = 0
+	return in.Record(defaultTimestamp, new(Encoding))
+}
+
 // anyNotation is a decoding option that lets integer fields accept whole numbers written like 5.0 or 5e3.
 var anyNotation = json.WithUnmarshalers(json.UnmarshalFromFunc(func(d *jsontext.Decoder, to any) error {
 	target := reflect.ValueOf(to).Elem()

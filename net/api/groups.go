@@ -122,7 +122,7 @@ type QueueState struct {
 
 // LagSample is the lag of a group at one time.
 type LagSample struct {
-	Time int64  `json:"time" doc:"Unix time in milliseconds."`
+	Time int64  `json:"time_ms" doc:"Unix time in milliseconds."`
 	Lag  uint64 `json:"lag"`
 }
 

@@ -1,17 +1,14 @@
 package api
 
-import (
-	"errors"
-	"fmt"
-)
-
 // Permission is something that a user may be allowed to do, like an ACL operation in Kafka.
 type Permission uint8
 
 // The permissions. PermissionRead and PermissionWrite imply PermissionDescribe, and PermissionAdmin implies all others.
 const (
+	// PermissionUnknown stands for a permission that a later version has added. It cannot be granted.
+	PermissionUnknown Permission = iota
 	// PermissionDescribe allows seeing the partitions and offsets of a topic.
-	PermissionDescribe Permission = 1 + iota
+	PermissionDescribe
 	// PermissionRead allows reading records, and being a member of a consumer group.
 	PermissionRead
 	// PermissionWrite allows appending records, or using a transactional id.
@@ -34,14 +31,13 @@ const (
 	// PermissionClusterAction corresponds to CLUSTER_ACTION, which Kafka's brokers need for requests to each other.
 	PermissionClusterAction
 
-	// MaxPermission is the highest valid Permission.
-	MaxPermission = PermissionClusterAction
+	maxPermission = PermissionClusterAction
 )
 
 // String returns the name of the permission, such as "read".
 func (r Permission) String() string {
-	if r < PermissionDescribe || r > MaxPermission {
-		return fmt.Sprintf("permission %d", uint8(r))
+	if !r.Valid() {
+		return "unknown"
 	}
 	return [...]string{
 		"describe", "read", "write", "admin", "create", "delete", "alter", "describe-configs", "alter-configs",
@@ -52,16 +48,23 @@ func (r Permission) String() string {
 // MarshalText implements encoding.TextMarshaler.
 func (r Permission) MarshalText() ([]byte, error) { return []byte(r.String()), nil }
 
-// ErrUnknownPermission is wrapped by the error of [Permission.UnmarshalText].
-var ErrUnknownPermission = errors.New("unknown permission")
-
-// UnmarshalText implements encoding.TextUnmarshaler.
+// UnmarshalText implements encoding.TextUnmarshaler. A permission that a later version has added becomes
+// [PermissionUnknown], so that an older client can still list users and roles.
 func (r *Permission) UnmarshalText(text []byte) error {
-	for permission := PermissionDescribe; permission <= MaxPermission; permission++ {
-		if permission.String() == string(text) {
-			*r = permission
-			return nil
+	*r, _ = ParsePermission(string(text))
+	return nil
+}
+
+// ParsePermission returns the permission with a name such as "read". If there is none, it returns [PermissionUnknown]
+// and false.
+func ParsePermission(name string) (Permission, bool) {
+	for permission := PermissionDescribe; permission <= maxPermission; permission++ {
+		if permission.String() == name {
+			return permission, true
 		}
 	}
-	return fmt.Errorf("%w %.50q", ErrUnknownPermission, text)
+	return PermissionUnknown, false
 }
+
+// Valid reports whether r is one of the permissions that this version knows.
+func (r Permission) Valid() bool { return r >= PermissionDescribe && r <= maxPermission }

@@ -1,5 +1,7 @@
 package api
 
+import "time"
+
 // Status is the state of a server, its log and its cluster: the result of [GetStatus]. Later versions may add
 // fields, but not change existing ones.
 type Status struct {
@@ -178,11 +180,11 @@ type BucketStatus struct {
 	// Refused says that the leader uploads nothing, because this is the wrong bucket, or it has another cluster,
 	// history or version. Problem says which.
 	Refused bool `json:"refused,omitempty"`
-	// OldestBaseBackup and NewestBaseBackup are Unix times in milliseconds; 0: none is known. StoredBytes is the size
-	// of all objects.
-	OldestBaseBackup int64 `json:"oldest_base_backup,omitempty"`
-	NewestBaseBackup int64 `json:"newest_base_backup,omitempty"`
-	StoredBytes      int64 `json:"stored_bytes"`
+	// OldestBaseBackup and NewestBaseBackup are zero if no base backup is known. StoredBytes is the size of all
+	// objects.
+	OldestBaseBackup time.Time `json:"oldest_base_backup,omitzero"`
+	NewestBaseBackup time.Time `json:"newest_base_backup,omitzero"`
+	StoredBytes      int64     `json:"stored_bytes"`
 	// Tier is set on followers, too.
 	Tier TierStatus `json:"tier,omitzero"`
 }
@@ -247,7 +249,7 @@ type OpenTransaction struct {
 
 // HostStatus describes the machine of a server, and settings that should be equal on all nodes.
 type HostStatus struct {
-	Now int64 `json:"now"` // Unix time in milliseconds
+	Now time.Time `json:"now"` // by the machine's clock
 	// FreeBytes and DiskBytes are the free space and the size of the disk with the log; 0: unknown.
 	FreeBytes int64 `json:"free_bytes"`
 	DiskBytes int64 `json:"disk_bytes"`
@@ -261,13 +263,13 @@ type HostStatus struct {
 
 // SecurityStatus says how a server is protected.
 type SecurityStatus struct {
-	// TLS is "off", "optional" or "required". CertificateExpires is a Unix time in seconds; 0 without TLS.
-	TLS                string `json:"tls"`
-	CertificateExpires int64  `json:"certificate_expires,omitempty"`
+	// TLS is "off", "optional" or "required". CertificateExpires is zero without TLS.
+	TLS                string    `json:"tls"`
+	CertificateExpires time.Time `json:"certificate_expires,omitzero"`
 	// FirstExpiry is like CertificateExpires, but also covers the intermediate certificates and those of the CAs.
 	// Expiring has a message for each of these certificates that expires within 14 days.
-	FirstExpiry int64    `json:"first_expiry,omitempty"`
-	Expiring    []string `json:"expiring,omitempty"`
+	FirstExpiry time.Time `json:"first_expiry,omitzero"`
+	Expiring    []string  `json:"expiring,omitempty"`
 	// AuthRequired reports that the cluster has users.
 	AuthRequired bool `json:"authentication_required"`
 	// Secrets identifies the cluster's secrets that this node has loaded, in order: see [KeyUser].
@@ -276,10 +278,10 @@ type SecurityStatus struct {
 	// FailedAuthentications counts since the server's start.
 	UnauthenticatedConns  int    `json:"unauthenticated_connections"`
 	FailedAuthentications uint64 `json:"failed_authentications"`
-	// OIDCKeysFetched is the Unix time, in seconds, at which the node last got the keys of the identity provider.
+	// OIDCKeysFetched is the time at which the node last got the keys of the identity provider, or zero.
 	// OIDCFetchFailures counts the failed attempts since the server's start.
-	OIDCKeysFetched   int64  `json:"oidc_keys_fetched,omitempty"`
-	OIDCFetchFailures uint64 `json:"oidc_fetch_failures,omitempty"`
+	OIDCKeysFetched   time.Time `json:"oidc_keys_fetched,omitzero"`
+	OIDCFetchFailures uint64    `json:"oidc_fetch_failures,omitempty"`
 }
 
 // TopicsStatus says which topics there are, and which of them are busy.

@@ -154,6 +154,9 @@ func (t *Transport) checkChallenge(dec *wire.Decoder, hello wire.PeerHello) (pro
 	if err := t.checkVersion(c.Version, hello.To); err != nil {
 		return nil, err
 	}
+	if c.Version > hello.Version {
+		return nil, malformed(fmt.Errorf("node %d has chosen version %d, which was not offered", hello.To, c.Version))
+	}
 	if c.Node != hello.To {
 		return nil, refuse(t.opts.Self, hello.To, fmt.Sprintf(
 			"the address of OTHER belongs to node %d: check the addresses of the nodes", c.Node))
@@ -187,14 +190,15 @@ func (t *Transport) proofs(hello wire.PeerHello, c wire.PeerChallenge) (dialer, 
 	return dialer, acceptor
 }
 
-// checkVersion refuses a node that uses another version of the protocol between nodes.
+// checkVersion refuses a node whose version of the protocol between nodes is too old. A newer node is accepted, because
+// it also speaks this node's version.
 func (t *Transport) checkVersion(version uint32, other uint16) error {
-	if version == wire.PeerVersion {
+	if version >= wire.MinPeerVersion {
 		return nil
 	}
 	return refuse(t.opts.Self, other, fmt.Sprintf(
-		"OTHER uses version %d of the protocol between nodes, SELF uses version %d: install the same release on both",
-		version, wire.PeerVersion))
+		"OTHER uses version %d of the protocol between nodes, and SELF needs at least version %d: upgrade OTHER",
+		version, wire.MinPeerVersion))
 }
 
 // checkProof refuses the other node unless its proof of the cluster secret, got, is one of the valid proofs. An empty
@@ -249,7 +253,7 @@ func (t *Transport) acceptHandshake(conn net.Conn, dec *wire.Decoder, f wire.Fra
 func (t *Transport) authenticateDialer(
 	conn net.Conn, dec *wire.Decoder, hello *wire.PeerHello, checkHello func() error,
 ) error {
-	challenge := wire.PeerChallenge{Version: wire.PeerVersion, Node: hello.To, Nonce: nonce()}
+	challenge := wire.PeerChallenge{Version: min(hello.Version, wire.PeerVersion), Node: hello.To, Nonce: nonce()}
 	dialerProofs, ownProofs := t.proofs(*hello, challenge)
 	hello.Nonce = nil // it points into the decoder's buffer
 	challenge.Proof = ownProofs.toSend()

@@ -75,18 +75,18 @@ func TestNodesWithDifferentConfigurationsRefuseEachOther(t *testing.T) {
 	}
 }
 
-// Both ends of the handshake refuse other releases, and programs that are not nodes.
+// Both ends of the handshake refuse builds from before the first release, and programs that are not nodes.
 func TestMalformedHandshakes(t *testing.T) {
 	hello := wire.PeerHello{Version: wire.PeerVersion, From: 1, To: 2, Nonce: make([]byte, 16)}
-	later := hello
-	later.Version = 9
+	earlier := hello
+	earlier.Version = 4
 	nobody := hello
 	nobody.From = 0
 	twin := hello
 	twin.From = 2
 	challenge := wire.PeerChallenge{Version: wire.PeerVersion, Node: 2, Nonce: make([]byte, 16)}
-	laterChallenge, another := challenge, challenge
-	laterChallenge.Version, another.Node = 9, 3
+	earlierChallenge, laterChallenge, another := challenge, challenge, challenge
+	earlierChallenge.Version, laterChallenge.Version, another.Node = 4, 99, 3
 	welcome := wire.PeerWelcome{}.AppendTo(nil)
 	beyond := append(challenge.AppendTo(nil), 1, 0, 0, 0, 0x25, 2, 0, 0, 0, 0x25, 0)
 	for name, c := range map[string]struct {
@@ -94,8 +94,8 @@ func TestMalformedHandshakes(t *testing.T) {
 		want string
 		dial bool // test the dialer, not the acceptor
 	}{
-		"later hello": {later.AppendTo(nil),
-			"node 1 uses version 9 of the protocol between nodes, this node uses version 4", false},
+		"earlier hello": {earlier.AppendTo(nil),
+			"node 1 uses version 4 of the protocol between nodes, and this node needs at least version 5", false},
 		"own number":      {twin.AppendTo(nil), "two nodes have the number of node 2", false},
 		"node 0":          {nobody.AppendTo(nil), "node numbers start at 1", false},
 		"malformed hello": {[]byte{2, 0, 0, 0, 0x22, 1}, "malformed peer_hello", false},
@@ -104,11 +104,12 @@ func TestMalformedHandshakes(t *testing.T) {
 		"malformed error": {append(hello.AppendTo(nil), 1, 0, 0, 0, 0xFF), "malformed error", false},
 		"too long":        {append(hello.AppendTo(nil), 0, 0, 1, 0, 0x24), "must be at most", false},
 		"silence":         {hello.AppendTo(nil), "i/o timeout", false},
-		"later challenge": {laterChallenge.AppendTo(nil),
-			"node 2 uses version 9 of the protocol between nodes, this node uses version 4", true},
-		"another node":   {another.AppendTo(nil), "the address of node 2 belongs to node 3", true},
-		"client message": {wire.AppendResponse{}.AppendTo(nil), "unexpected append_response from node 2", true},
-		"malformed":      {[]byte{1, 0, 0, 0, 0x23}, "malformed peer_challenge", true},
+		"earlier challenge": {earlierChallenge.AppendTo(nil),
+			"node 2 uses version 4 of the protocol between nodes, and this node needs at least version 5", true},
+		"later challenge": {laterChallenge.AppendTo(nil), "node 2 has chosen version 99, which was not offered", true},
+		"another node":    {another.AppendTo(nil), "the address of node 2 belongs to node 3", true},
+		"client message":  {wire.AppendResponse{}.AppendTo(nil), "unexpected append_response from node 2", true},
+		"malformed":       {[]byte{1, 0, 0, 0, 0x23}, "malformed peer_challenge", true},
 		"long welcome": {append(beyond[:len(beyond)-11:len(beyond)-11], 2, 0, 0, 0, 0x25, 0),
 			"malformed peer_welcome", true},
 		"second challenge": {append(challenge.AppendTo(nil), challenge.AppendTo(nil)...),
@@ -146,6 +147,35 @@ func TestMalformedHandshakes(t *testing.T) {
 			})
 		})
 	}
+}
+
+// A node of a later release offers a higher version, and both nodes then use the version of this one.
+func TestHelloOfALaterRelease(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		tr, err := New(Options{
+			Self:    2,
+			Cluster: Cluster{Peers: map[uint16][]string{1: {"1"}}},
+			Dial:    nowhere,
+			Receive: func(uint16, wire.Frame) error { return nil },
+		})
+		require.NoError(t, err)
+		defer tr.Close()
+		x, y := net.Pipe()
+		defer x.Close()
+		go func() { _ = serve(tr, y) }()
+
+		hello := wire.PeerHello{Version: wire.PeerVersion + 1, From: 1, To: 2, Nonce: make([]byte, 16)}
+		_, err = x.Write(hello.AppendTo(nil))
+		require.NoError(t, err)
+		dec := wire.NewDecoder(x, maxHandshakeFrame)
+		challenge, err := expect[wire.PeerChallenge](dec, wire.TypePeerChallenge, 2)
+		require.NoError(t, err)
+		require.EqualValues(t, wire.PeerVersion, challenge.Version)
+		_, err = x.Write(wire.PeerProof{}.AppendTo(nil))
+		require.NoError(t, err)
+		_, err = expect[wire.PeerWelcome](dec, wire.TypePeerWelcome, 2)
+		require.NoError(t, err)
+	})
 }
 
 // nowhere fails every dial.

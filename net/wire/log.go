@@ -1,11 +1,14 @@
 package wire
 
-// ProtocolVersion is the version of the client protocol that a [HelloRequest] negotiates. It does not apply to the five
-// original messages (append, read, their responses, and [Error]), which never change.
-//
-// Increase it, and [PeerVersion], whenever a JSON field of the package api is renamed. A program that expects the other
-// name would silently read the field as zero.
-const ProtocolVersion = 4
+// The versions of the client protocol that a [HelloRequest] can negotiate. They do not apply to the five original
+// messages (append, read, their responses, and [Error]), which never change.
+const (
+	// ProtocolVersion is the highest version. Increase it when you add a message that a client must not send to an
+	// older server.
+	ProtocolVersion = 5
+	// MinProtocolVersion is the version of release 0.9, which every later client and server must accept.
+	MinProtocolVersion = 5
+)
 
 // Limits of frames and names, in bytes.
 const (

@@ -7,8 +7,13 @@ import (
 	"fmt"
 )
 
-// PeerVersion is the version of the messages between nodes.
-const PeerVersion = 4
+// The versions of the protocol between nodes. A connection uses the highest one that both of its nodes support.
+const (
+	// PeerVersion is the highest version.
+	PeerVersion = 5
+	// MinPeerVersion is the version of release 0.9, which every later node must accept.
+	MinPeerVersion = 5
+)
 
 // Limits and sizes of frames between nodes, in bytes.
 const (
@@ -58,7 +63,7 @@ func (p Priority) String() string {
 // PeerHello is the first message of a node that connects to another node. The response is a [PeerChallenge] or an
 // [Error].
 type PeerHello struct {
-	Version  uint32 // PeerVersion
+	Version  uint32 // the highest version that the dialer supports
 	From, To uint16 // the numbers of the dialing node and of the node that it wants to reach
 	Priority Priority
 	// Cluster is the id of the dialer's cluster, or 0 if it is in none yet.
@@ -83,7 +88,7 @@ type PeerHello struct {
 // PeerChallenge is the second message of the handshake between nodes, which the accepting node sends in response to a
 // [PeerHello]. The dialer responds with a [PeerProof], or with an [Error] if it rejects the acceptor.
 type PeerChallenge struct {
-	Version uint32 // PeerVersion
+	Version uint32 // the highest version that both nodes support
 	Node    uint16 // the number of the node for which the acceptor responds
 	Nonce   []byte // like [PeerHello.Nonce]
 	// Proof is the acceptor's proof from [PeerProofs], or empty if it has no secret.

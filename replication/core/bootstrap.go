@@ -71,15 +71,13 @@ func (c *Core) otherInitialVoters() []NodeID { return c.otherIDs(c.cfg.Nodes) }
 // sendHello introduces this node and its cluster to node n. kind is KindHello, or KindWelcome for the response to one.
 // A response repeats the nonce of the hello that it answers.
 func (c *Core) sendHello(n NodeID, kind Kind, nonce uint64) {
-	c.post(&Message{
-		Kind:          kind,
-		To:            n,
+	c.post(&Message{Kind: kind, To: n, introduction: introduction{
 		Phase:         byte(c.state.phase),
 		InitialVoters: c.state.initialVoters,
 		Nonce:         nonce,
 		Level:         c.cfg.MaxLevel,
 		list:          c.state.nodeList,
-	})
+	}})
 }
 
 // helloNonce returns the nonce for a KindHello message. The response repeats it, so mixing in the current tick lets
@@ -122,7 +120,8 @@ func (c *Core) requestPromises() {
 	}
 	for _, n := range c.otherInitialVoters() {
 		if !c.bootstrap.promised[n] {
-			c.post(&Message{Kind: KindPromise, To: n, InitialVoters: initialVoters, Level: level})
+			request := introduction{InitialVoters: initialVoters, Level: level}
+			c.post(&Message{Kind: KindPromise, To: n, introduction: request})
 		}
 	}
 	c.bootstrapIfPromised()
@@ -238,7 +237,7 @@ func (c *Core) answerHelloAsMember(hello *Message) {
 // responds when they are durable.
 func (c *Core) grantPromise(m *Message) {
 	promised := func() {
-		c.post(&Message{Kind: KindPromised, To: m.From, InitialVoters: m.InitialVoters})
+		c.post(&Message{Kind: KindPromised, To: m.From, introduction: introduction{InitialVoters: m.InitialVoters}})
 	}
 	if c.state.phase == phasePromised && c.state.cluster == m.Cluster &&
 		slices.Equal(c.state.initialVoters, m.InitialVoters) {

@@ -61,16 +61,7 @@ type Message struct {
 
 	// The other fields are set only in messages of some kinds, which are in parentheses.
 
-	// Phase says how far the sender has come in forming or joining a cluster (KindHello, KindWelcome).
-	Phase byte
-	// InitialVoters have bootstrapped the sender's cluster (KindHello, KindWelcome, KindPromise, KindPromised).
-	InitialVoters []PeerID
-	// Nonce is chosen for each KindHello, and repeated in the KindWelcome that responds to it.
-	Nonce uint64
-	list  nodeList // the nodes that the sender knows (KindHello, KindWelcome)
-	// Level is the highest format level that the sender supports (KindHello, KindWelcome), or the level at which the
-	// new cluster will start (KindPromise).
-	Level catalog.Level
+	introduction // KindHello, KindWelcome, KindPromise, KindPromised
 	// Report describes the sender (KindReport).
 	Report Report
 	// FirstIndex and LastIndex are the range of entries that was requested (KindFetch, KindEntries, KindStateTransfer,
@@ -89,6 +80,20 @@ type Message struct {
 	Term      uint64
 
 	senderOnly // fields that are not transmitted
+}
+
+// introduction holds the fields of the messages with which nodes find each other and form a cluster.
+type introduction struct {
+	// Phase says how far the sender has come in forming or joining a cluster (KindHello, KindWelcome).
+	Phase byte
+	// InitialVoters have bootstrapped the sender's cluster (KindHello, KindWelcome, KindPromise, KindPromised).
+	InitialVoters []PeerID
+	// Nonce is chosen for each KindHello, and repeated in the KindWelcome that responds to it.
+	Nonce uint64
+	list  nodeList // the nodes that the sender knows (KindHello, KindWelcome)
+	// Level is the highest format level that the sender supports (KindHello, KindWelcome), or the level at which the
+	// new cluster will start (KindPromise).
+	Level catalog.Level
 }
 
 // senderOnly holds the fields of a Message that are not transmitted. The sender uses them to throttle the message, and

@@ -2,6 +2,7 @@ package sim
 
 import (
 	"errors"
+	"time"
 
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
@@ -27,12 +28,12 @@ type version struct {
 	lowestEver, highestEver catalog.Level
 }
 
-// drawVersion chooses the version with which a node starts. Without upgrades, all nodes have the same version.
+// drawVersion chooses the version with which the next new node starts. Without upgrades, all nodes have the same one.
 func (w *world) drawVersion() version {
-	level := w.plan.commonLevel
-	if w.plan.upgrades > 0 {
-		level = drawLevel(w.random("first versions"))
+	if !w.plan.upgrades && len(w.nodes) > 0 {
+		return w.nodes[0].version
 	}
+	level := drawLevel(w.random("first versions"))
 	return version{maxLevel: level, lowestEver: level, highestEver: level}
 }
 
@@ -52,7 +53,11 @@ func (n *node) install(maxLevel catalog.Level) {
 
 // scheduleUpgrades starts the recurring upgrades and downgrades, and the attempts to raise the format level.
 func (w *world) scheduleUpgrades() {
-	w.everyRandomNode("upgrades", w.plan.upgrades, func(n *node, rng *stream) {
+	if !w.plan.upgrades {
+		return
+	}
+	mean := w.random("plan of the upgrades").between(500*time.Millisecond, 6*time.Second)
+	w.everyRandomNode("upgrades", mean, func(n *node, rng *stream) {
 		// Prefer newer versions, so that all nodes have the newest one often enough.
 		level := max(drawLevel(rng), drawLevel(rng))
 		if level == n.version.maxLevel {
@@ -66,7 +71,7 @@ func (w *world) scheduleUpgrades() {
 		}
 		n.install(level)
 	})
-	w.every("raises", w.plan.upgrades, func(*stream) {
+	w.every("raises", mean, func(*stream) {
 		if leader, _, ok := w.leader(); ok && w.now >= leader.pausedUntil {
 			leader.raiseLevel(leader.version.maxLevel)
 		}

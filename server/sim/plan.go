@@ -17,7 +17,6 @@ type plan struct {
 	fixedLeader            bool          // only the preferred node leads
 	steady                 bool          // there are no faults: see removeFaults
 	startWithin            time.Duration // all nodes boot for the first time within this period
-	commonLevel            catalog.Level // the highest format level that the nodes support, in a run without upgrades
 
 	workloads
 	faults
@@ -51,6 +50,7 @@ type workloads struct {
 	imports      bool
 	backup       bool // continuous backup to a bucket
 	tiering      bool // has no effect without backup
+	upgrades     bool // the nodes get other versions, and the operator raises the format level
 }
 
 // groupKind selects which kind of consumer or share groups a run exercises.
@@ -84,7 +84,6 @@ type faults struct {
 	replaced    time.Duration // a machine is replaced with an empty one, at another address
 	wrongClocks time.Duration // steps of the clocks of less than a majority, by up to years
 	blackouts   time.Duration // all nodes lose power at once
-	upgrades    time.Duration // a node gets another version; as often, the operator tries to raise the format level
 	freezes     time.Duration // the leader is paused and gets no messages; only in runs with groups
 
 	// disasterAt is the time at which the cluster is destroyed, and rebuilt from one node's log or the backup. 0 means
@@ -142,6 +141,7 @@ func (w *world) drawPlan() plan {
 func (p *plan) removeFaults() {
 	p.steady = true
 	p.faults = faults{}
+	p.upgrades = false
 	p.bucket.killOneIn = 0
 	p.bucket.mistakePlan = mistakePlan{}
 }
@@ -167,7 +167,6 @@ func (w *world) drawCluster() plan {
 		maxCleaningDelay: pick(r, 0, 0, minCleaningDelay, 3*minCleaningDelay),
 	}
 	p.codec = pick(w.random("plan of the codec"), batch.CodecNone, batch.CodecNone, batch.CodecNone, batch.CodecLZ4)
-	p.commonLevel = drawLevel(w.random("plan of the level"))
 	p.quorum = p.nodes/2 + 1
 	if r.IntN(5) == 0 {
 		p.quorum += r.IntN(p.nodes - p.quorum + 1)
@@ -196,6 +195,7 @@ func (w *world) drawWorkloads() workloads {
 		backup:       seed%3 == 0,
 		tiering:      r.IntN(4) > 0,
 		imports:      r.IntN(4) == 0,
+		upgrades:     r.IntN(2) == 0,
 	}
 }
 
@@ -213,7 +213,6 @@ func (w *world) drawFaults() faults {
 		disasterAt: pick(r, 0, 0, 0, time.Duration(5+r.IntN(20))*time.Second),
 	}
 	f.freezes = 2 * f.pauses
-	f.upgrades = mean() / 3
 	f.absences = w.drawAbsences()
 	return f
 }

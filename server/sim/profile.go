@@ -56,7 +56,7 @@ var profiles = map[string]func(*plan){
 	},
 	// Nodes are upgraded and downgraded, and the format level is raised, while they lose power and disks.
 	"upgrades": func(p *plan) {
-		p.focus(3, workloads{}, faults{upgrades: 2 * time.Second, crashes: 5 * time.Second, wipes: 10 * time.Second})
+		p.focus(3, workloads{upgrades: true}, faults{crashes: 5 * time.Second, wipes: 10 * time.Second})
 	},
 	// Many records expire or are compacted.
 	"cleaning": func(p *plan) {

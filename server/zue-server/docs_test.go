@@ -15,3 +15,7 @@ const flagsHead = `# zue-server reference
 func TestFlagsReferencePage(t *testing.T) {
 	reference.Check(t, "flags-server.md", flagsHead+reference.Commands(command(io.Discard)))
 }
+
+func TestFlagsInterface(t *testing.T) {
+	reference.CheckInterface(t, "zue-server", reference.CommandFacts(command(io.Discard)))
+}

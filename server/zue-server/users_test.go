@@ -15,7 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/zue-log/zue/client"
-	"github.com/zue-log/zue/client/backup"
+	"github.com/zue-log/zue/internal/backup"
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication"
@@ -63,7 +63,7 @@ func (s running) upload(value string) {
 	require.NoError(s.t, err)
 	harness.Eventually(s.t, "the upload", func() error {
 		st, err := s.Status(s.t.Context())
-		if err == nil && (st.Bucket.EndOffset < st.EndOffset || st.Bucket.NewestBaseBackup == 0) {
+		if err == nil && (st.Bucket.EndOffset < st.EndOffset || st.Bucket.NewestBaseBackup.IsZero()) {
 			return fmt.Errorf("%+v", st.Bucket)
 		}
 		return err

@@ -78,14 +78,14 @@ func testSecure(t *testing.T, o *operator, plain *load) *load {
 	o.edit(t, "\nall --tls=optional #", "\n#all")
 	o.run(t, "up")
 	t.Logf("FIGURE: TLS was turned on; the longest append took %v", max(plain.pause(), l.pause()))
-	require.Equal(t, soon.Unix(), o.hosts[0].security(t, auth).CertificateExpires)
+	require.Equal(t, soon.Unix(), o.hosts[0].security(t, auth).CertificateExpires.Unix())
 
 	require.NoError(t, os.Remove(name+".pem"))
 	require.Regexp(t, `change /etc/zue/node.pem\n[^\n]* node 2 `, o.run(t, "plan"), "the plan shows no key")
 	out := o.run(t, "up")
 	require.Equal(t, 1, strings.Count(out, "reloads"))
 	require.NotContains(t, out, "restarts")
-	require.Greater(t, o.hosts[0].security(t, auth).CertificateExpires, soon.Unix())
+	require.Greater(t, o.hosts[0].security(t, auth).CertificateExpires.Unix(), soon.Unix())
 	return l
 }
 

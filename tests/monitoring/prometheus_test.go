@@ -32,7 +32,7 @@ func read(t *testing.T, path string) string {
 	return string(b)
 }
 
-// samples has values by their series, such as `zue_replica_in_sync{replica="2"}`. Each series has braces.
+// samples has values by their series, such as `zue_replica_in_sync{peer="2"}`. Each series has braces.
 type samples map[string]float64
 
 var sampleLine = regexp.MustCompile(`(?m)^(zue_\w+)(?:\{(.*)\})? (\S+)$`)

@@ -22,7 +22,7 @@ func TestOverview(t *testing.T) {
 	b.until(brightness + " < 64")
 
 	// A follower's sample comes after the leader's. It must not make the current rate 0.
-	rate := evaluate[int](b, `import(%s).then((m) => m.leaderSamples([[{ time: 19e3, records: 7 }], [{ time: 21e3, records: 0 }]]).at(-1).records)`,
+	rate := evaluate[int](b, `import(%s).then((m) => m.leaderSamples([[{ time_ms: 19e3, records_per_second: 7 }], [{ time_ms: 21e3, records_per_second: 0 }]]).at(-1).records_per_second)`,
 		b.base+"cluster.js")
 	require.Equal(t, 7, rate)
 

@@ -175,7 +175,7 @@ func TestRequestsToBucket(t *testing.T) {
 	s3 := startRemote(t)
 	c := startSingle(t, nil, "--bucket", s3.Location("zue"))
 	u := &uploading{c, s3, "zue"}
-	u.awaitBucket("the first base", func(b *api.BucketStatus) bool { return b.NewestBaseBackup > 0 })
+	u.awaitBucket("the first base", func(b *api.BucketStatus) bool { return !b.NewestBaseBackup.IsZero() })
 	before := s3.Requests.Load()
 	produceAt(t, c.nodes[0], 1, duration)
 	seen := s3.Requests.Load() - before
@@ -198,7 +198,7 @@ func TestAgeOfUpload(t *testing.T) {
 	c := newDirectCluster(t, "--bucket", s3.Location("zue"))
 	c.waitHealthy()
 	u, direct := &uploading{c, s3, "zue"}, s3.Direct("zue")
-	u.awaitBucket("the first base", func(b *api.BucketStatus) bool { return b.NewestBaseBackup > 0 })
+	u.awaitBucket("the first base", func(b *api.BucketStatus) bool { return !b.NewestBaseBackup.IsZero() })
 	s3.SetFaults(func(*http.Request) seaweed.Fault { return seaweed.Fault{Delay: 30 * time.Millisecond} })
 	ctx, stop := context.WithCancel(t.Context())
 	var watcher sync.WaitGroup

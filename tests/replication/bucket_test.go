@@ -200,7 +200,7 @@ func testAllDisksLost(t *testing.T, s3 *seaweed.Server, prefix string) {
 		u.waitHealthy()
 	}
 	began := time.Now().UnixMilli()
-	u.awaitBucket("a new base backup", func(b *api.BucketStatus) bool { return b.NewestBaseBackup > began })
+	u.awaitBucket("a new base backup", func(b *api.BucketStatus) bool { return b.NewestBaseBackup.UnixMilli() > began })
 	s3.SetFaults(func(r *http.Request) seaweed.Fault {
 		if r.Method == http.MethodPost || r.Method == http.MethodDelete { // without deletions, the next moment stays restorable on a slow machine
 			return seaweed.Fault{Status: 403}

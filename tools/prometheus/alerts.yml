@@ -30,7 +30,7 @@ groups:
         expr: zue_replica_in_sync == 0
         for: 5m
         labels: {severity: warning}
-        annotations: {summary: "replica {{ $labels.replica }} is not in sync"}
+        annotations: {summary: "replica {{ $labels.peer }} is not in sync"}
       - alert: ZueDamaged
         expr: zue_damaged_ranges > 0 or increase(zue_damaged_reads_total[10m]) > 0 or increase(zue_failed_repairs_total[1d]) > 0
         for: 15m
@@ -66,7 +66,7 @@ groups:
         labels: {severity: critical}
         annotations: {summary: "the leader has stopped uploading, because the bucket is the wrong one or another server writes to the same prefix"}
       - alert: ZueTierManyObjects
-        expr: max(zue_tier_kept_objects / zue_tier_max_objects) >= 0.5
+        expr: max(zue_tier_kept_objects / zue_tier_kept_objects_limit) >= 0.5
         labels: {severity: warning}
         annotations: {summary: "the number of tiered objects is at {{ $value | humanizePercentage }} of the limit at which tiering stops"}
       - alert: ZueLeaderWithoutBucket

@@ -47,7 +47,7 @@ type rule struct {
 
 // newRule validates an ACL.
 func newRule(a api.ACL) (r rule, err error) {
-	if a.Permission < api.PermissionDescribe || a.Permission > api.MaxPermission {
+	if !a.Permission.Valid() {
 		return r, errcode.New(errcode.InvalidUser, "%s does not exist", a.Permission)
 	}
 	pattern, err := parsePattern(a.Pattern)

@@ -47,6 +47,8 @@ const (
 	DeleteACL
 	// SetQuota sets a quota, or removes it if its value is 0.
 	SetQuota
+
+	lastUserOp = SetQuota
 )
 
 // UserChange is one change of the table. A follower passes it to the leader as JSON.

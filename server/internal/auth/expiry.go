@@ -46,9 +46,11 @@ func renews(next, old *x509.Certificate) bool {
 
 // describeExpiry adds the certificates that expire soon to a status.
 func (c *certificates) describeExpiry(st *api.Status) {
-	st.Security.FirstExpiry = c.own.Leaf.NotAfter.Unix()
+	st.Security.FirstExpiry = c.own.Leaf.NotAfter
 	for _, cert := range c.watched {
-		st.Security.FirstExpiry = min(st.Security.FirstExpiry, cert.NotAfter.Unix())
+		if cert.NotAfter.Before(st.Security.FirstExpiry) {
+			st.Security.FirstExpiry = cert.NotAfter
+		}
 		left := time.Until(cert.NotAfter)
 		if left >= expiryNotice {
 			continue

@@ -152,7 +152,7 @@ func (k *Keyring) Describe(st *api.Status) {
 	st.Security.TLS = "off"
 	if c := k.tls.Load(); c != nil {
 		st.Security.TLS = "required"
-		st.Security.CertificateExpires = c.own.Leaf.NotAfter.Unix()
+		st.Security.CertificateExpires = c.own.Leaf.NotAfter
 		if k.files.Optional {
 			st.Security.TLS = "optional"
 			st.Warnings = append(st.Warnings,

@@ -66,10 +66,11 @@ func parseACLKey(key string) (p Principal, r rule, err error) {
 	if len(fields) != 6 {
 		return p, r, errors.New("the key of an ACL must have 6 fields")
 	}
-	a := api.ACL{Deny: fields[2] == "deny", Host: fields[4], Pattern: fields[5]}
-	if err := a.Permission.UnmarshalText([]byte(fields[3])); err != nil {
-		return p, r, err
+	permission, known := api.ParsePermission(fields[3])
+	if !known {
+		return p, r, fmt.Errorf("unknown permission %.50q", fields[3])
 	}
+	a := api.ACL{Permission: permission, Deny: fields[2] == "deny", Host: fields[4], Pattern: fields[5]}
 	if p, err = ParsePrincipal(fields[1]); err != nil {
 		return p, r, err
 	}

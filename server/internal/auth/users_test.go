@@ -92,11 +92,11 @@ func TestACLsAreExact(t *testing.T) {
 	}
 	for _, name := range []string{"a", api.Everyone} {
 		for on, pattern := range []string{"*", "group:*", "cluster:kafka-cluster", "transaction:*"} {
-			for has := api.PermissionDescribe; has <= api.MaxPermission; has++ {
+			for has := api.PermissionDescribe; has.Valid(); has++ {
 				table := changed(t, &Table{}, add("root"), add("a"), acl(name, has, pattern))
 				r := table.permissions(new(table.claim("a", 0)))
 				require.False(t, r.Administrator() || r.Allows(api.PermissionWrite, wire.OffsetsTopic) || r.Allows(api.PermissionRead, wire.UsersTopic))
-				for wanted := api.PermissionDescribe; wanted <= api.MaxPermission; wanted++ {
+				for wanted := api.PermissionDescribe; wanted.Valid(); wanted++ {
 					var want [4]bool
 					want[on] = has == wanted || has == api.PermissionAdmin || implied[has] == wanted
 					got := [4]bool{
@@ -150,7 +150,7 @@ func TestInvalidChanges(t *testing.T) {
 			Name:        "root",
 			Credentials: []scram.Credential{{Mechanism: scram.SHA256, Iterations: scram.Iterations}},
 		},
-		acl("root", 0, "a"), acl("root", api.MaxPermission+1, "a"),
+		acl("root", 0, "a"), acl("root", 200, "a"),
 		{Op: UserDeleteCredential, Name: "root", Mechanism: scram.SHA256},
 		acl("root", api.PermissionRead, "cluster:other"), acl("root", api.PermissionRead, "groups:a"),
 		acl("root", api.PermissionRead, "a\tb"), acl("root", api.PermissionRead, `"*"`),
@@ -178,4 +178,9 @@ func TestUnknownUsersHaveStableSalts(t *testing.T) {
 	require.Equal(t, table.claim("x", 0).Credential, changed(t, table, add("a")).claim("x", 0).Credential)
 	require.NotEqual(t, table.claim("x", 0).Credential, table.claim("y", 0).Credential)
 	require.NotEqual(t, table.claim("x", 0).Credential, changed(t, &Table{}, add("root")).claim("x", 0).Credential)
+}
+
+// A newer follower may forward a kind of change that this leader does not know, such as one that locks a user out.
+func TestUnknownChangeIsRefused(t *testing.T) {
+	require.ErrorIs(t, Validate(UserChange{Op: lastUserOp + 1, Name: "root"}), errcode.InvalidRequest)
 }

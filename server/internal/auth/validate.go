@@ -53,6 +53,10 @@ func CheckRoleName(name string) error {
 
 // Validate checks that a change is well-formed, regardless of which users exist.
 func Validate(m UserChange) error {
+	if m.Op < UserAdd || m.Op > lastUserOp {
+		// A newer follower has forwarded it. To ignore it would report success for a change that was never made.
+		return errcode.New(errcode.InvalidRequest, "the leader does not know change %d of users: upgrade all nodes", m.Op)
+	}
 	switch m.Op {
 	case CreateACL, DeleteACL:
 		_, invalidPrincipal := ParsePrincipal(m.Principal.String())

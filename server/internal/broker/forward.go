@@ -54,13 +54,13 @@ func (c *Caller) forward(ctx context.Context, node core.NodeID, name string, arg
 		return err
 	}
 	var response forwardedResponse
-	if err := decode(encoded, &response); err != nil {
+	if err := decodeResponse(encoded, &response); err != nil {
 		return err
 	}
 	if response.Error != nil {
 		return response.Error
 	}
-	return decode(response.Result, result)
+	return decodeResponse(response.Result, result)
 }
 
 // encodeRequest encodes an operation for forwarding, together with the client's identity.
@@ -121,7 +121,7 @@ func (b *Broker) runForwarded(encoded []byte) (result any, err error) {
 	var request forwardedRequest
 	// A binary argument follows the JSON, after a line feed. Any other argument is inside the JSON.
 	encoded, argument, binary := bytes.Cut(encoded, []byte("\n"))
-	if err := decode(encoded, &request); err != nil {
+	if err := decodeRequest(encoded, &request); err != nil {
 		return nil, err
 	}
 	if !binary {
@@ -164,16 +164,25 @@ func encode(value any) ([]byte, error) {
 	return bytes.TrimSuffix(out.Bytes(), []byte("\n")), err
 }
 
-// decode decodes a message from another node. It rejects unknown JSON fields, because by ignoring them this node would
-// do something other than what was requested.
-func decode(encoded []byte, to any) error {
+// decodeRequest decodes a request from another node. It rejects unknown JSON fields, because by ignoring them this node
+// would do something other than what was requested.
+func decodeRequest(encoded []byte, to any) error {
 	if binary, ok := to.(encoding.BinaryUnmarshaler); ok {
 		return binary.UnmarshalBinary(encoded)
 	}
 	d := json.NewDecoder(bytes.NewReader(encoded))
 	d.DisallowUnknownFields()
 	if err := d.Decode(to); err != nil {
-		return fmt.Errorf("decode a message of another node: %w", err)
+		return errcode.New(errcode.InvalidRequest,
+			"the leader cannot decode the request, and may be too old for it: upgrade all nodes: %w", err)
+	}
+	return nil
+}
+
+// decodeResponse decodes a response from another node. It ignores unknown JSON fields, which a newer version may add.
+func decodeResponse(encoded []byte, to any) error {
+	if err := json.Unmarshal(encoded, to); err != nil {
+		return fmt.Errorf("decode the response of another node: %w", err)
 	}
 	return nil
 }

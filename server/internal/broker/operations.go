@@ -59,7 +59,7 @@ func Handle[A, R any](b *Broker, op api.Op[A, R], handler func(*Caller, A) (R, e
 	}
 	operation.fromNode = func(c *Caller, encoded []byte) (any, error) {
 		var a A
-		if err := decode(encoded, &a); err != nil {
+		if err := decodeRequest(encoded, &a); err != nil {
 			return nil, err
 		}
 		return handler(c, a)

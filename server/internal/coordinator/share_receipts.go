@@ -278,6 +278,10 @@ func (c *Coordinator) Acknowledge(caller *broker.Caller, a Acknowledgement) (Ack
 func (a *Acknowledgement) check() error {
 	seen := map[Receipt]bool{}
 	for _, o := range a.Outcomes {
+		if o.Outcome < share.Accept || o.Outcome > share.Postpone { // a newer follower has forwarded it
+			return errcode.New(errcode.InvalidAcknowledgement,
+				"the leader does not know outcome %d: upgrade all nodes", o.Outcome)
+		}
 		seen[o.Receipt] = true
 	}
 	endsLock := func(o ReceiptOutcome) bool { return o.Outcome != share.Renew }

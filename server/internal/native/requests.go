@@ -86,15 +86,15 @@ func reply[M any, R encodable](serve func(*broker.Caller, M) (R, error)) func(*s
 
 // hello negotiates the protocol version with the client.
 func (s *session) hello(m wire.HelloRequest) error {
-	if m.Version < wire.ProtocolVersion {
+	if m.Version < wire.MinProtocolVersion {
 		message := fmt.Sprintf("hello with version %d: this server needs version %d, so upgrade the client",
-			m.Version, wire.ProtocolVersion)
+			m.Version, wire.MinProtocolVersion)
 		return &wire.Error{Code: wire.CodeInvalidMessage, Message: message}
 	}
 	s.Debug("hello", "name", m.Client, "version", m.Version)
 	s.saidHello = true
 	s.SetSoftware(m.Client)
-	s.Out = wire.HelloResponse{Version: wire.ProtocolVersion, Server: s.software}.AppendTo(s.Out)
+	s.Out = wire.HelloResponse{Version: min(m.Version, wire.ProtocolVersion), Server: s.software}.AppendTo(s.Out)
 	return nil
 }
 

@@ -257,7 +257,7 @@ func (p *Provider) Describe(st *api.Status) {
 	st.Host.Settings["oidc-roles-claim"] = p.options.RolesClaim
 	st.Host.Settings["oidc-admin-role"] = p.options.AdminRole
 	st.Host.Settings["oidc-client-id"] = p.options.ClientID
-	st.Security.OIDCKeysFetched = max(p.current.Load().FetchedAt.Unix(), 0)
+	st.Security.OIDCKeysFetched = p.current.Load().FetchedAt.UTC()
 	st.Security.OIDCFetchFailures = p.failures.Load()
 	if warning := p.warning.Load(); warning != nil {
 		st.Warnings = append(st.Warnings, *warning)

@@ -22,6 +22,8 @@ import (
 
 const (
 	jsonType = "application/json"
+	// schemaPrefix begins a reference to a named schema in the OpenAPI document.
+	schemaPrefix = "#/components/schemas/"
 	// maxChangeBytes limits the size of a request body, except for requests that append records.
 	maxChangeBytes = 64 << 10
 )
@@ -29,6 +31,20 @@ const (
 // buildAPI returns the router for all paths under /v1, including /v1/openapi.json.
 func (s *Server) buildAPI() *router {
 	mux := new(router)
+	s.addDescribedRoutes(mux)
+	for _, op := range s.options.Operations {
+		mux.Handle(op.HTTP, routeOf(op))
+	}
+	description := sync.OnceValue(s.buildDescription) // only when it is first requested
+	mux.HandleFunc("GET /v1/openapi.json", func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("Content-Type", jsonType)
+		_, _ = w.Write(description()) // the connection records write errors
+	})
+	return mux
+}
+
+// addDescribedRoutes adds the routes that the huma framework serves to mux, and returns their OpenAPI description.
+func (s *Server) addDescribedRoutes(mux *router) *huma.OpenAPI {
 	strictJSON := huma.Format{Marshal: huma.DefaultJSONFormat.Marshal, Unmarshal: recordtext.DecodeWithIntegers}
 	routes := humago.New(mux, huma.Config{
 		OpenAPI: describeAPI(), Formats: map[string]huma.Format{jsonType: strictJSON, "json": strictJSON},
@@ -38,25 +54,20 @@ func (s *Server) buildAPI() *router {
 	addReads(routes)
 	addQueues(routes)
 	handle(routes, "GET /v1/cluster", "describeCluster", "Describe the state of all nodes", s.describeCluster)
+	return routes.OpenAPI()
+}
 
+// buildDescription returns the OpenAPI document as JSON.
+func (s *Server) buildDescription() []byte {
+	// Start from a copy of the routes, because huma validates requests with the schemas of the real ones.
+	d := s.addDescribedRoutes(new(router))
 	for _, op := range s.options.Operations {
-		mux.Handle(op.HTTP, routeOf(op))
+		d.AddOperation(routeOf(op).describe(d.Components.Schemas))
 	}
-
-	// Build the OpenAPI document only when it is first requested.
-	description := sync.OnceValue(func() []byte {
-		for _, op := range s.options.Operations {
-			routes.OpenAPI().AddOperation(routeOf(op).describe(routes.OpenAPI().Components.Schemas))
-		}
-		completeDescription(routes.OpenAPI())
-		b, _ := json.Marshal(routes.OpenAPI()) // cannot fail, as a test checks
-		return b
-	})
-	mux.HandleFunc("GET /v1/openapi.json", func(w http.ResponseWriter, _ *http.Request) {
-		w.Header().Set("Content-Type", jsonType)
-		_, _ = w.Write(description()) // the connection records write errors
-	})
-	return mux
+	completeDescription(d)
+	allowAdditionsToResponses(d)
+	b, _ := json.Marshal(d) // cannot fail, as a test checks
+	return b
 }
 
 // describeAPI returns the skeleton of the OpenAPI document, to which the operations are added later.
@@ -68,7 +79,7 @@ func describeAPI() *huma.OpenAPI {
 			Description: "Every node serves all requests. A server without users requires no authentication.",
 		},
 		Components: &huma.Components{
-			Schemas: huma.NewMapRegistry("#/components/schemas/", huma.DefaultSchemaNamer),
+			Schemas: huma.NewMapRegistry(schemaPrefix, huma.DefaultSchemaNamer),
 			SecuritySchemes: map[string]*huma.SecurityScheme{
 				"password": {Type: "http", Scheme: "basic"}, "token": {Type: "http", Scheme: "bearer"},
 			},
@@ -84,12 +95,8 @@ func completeDescription(d *huma.OpenAPI) {
 		Description: "A problem (RFC 9457)",
 		Content:     map[string]*huma.MediaType{"application/problem+json": {Schema: schemaOf[problem](d)}},
 	}
-	for _, p := range d.Paths {
-		for _, op := range []*huma.Operation{p.Get, p.Post, p.Patch, p.Delete} {
-			if op != nil {
-				op.Responses["default"] = failure
-			}
-		}
+	for _, op := range operationsOf(d) {
+		op.Responses["default"] = failure
 	}
 	delete(d.Components.Schemas.Map(), "ErrorModel")
 	delete(d.Components.Schemas.Map(), "ErrorDetail")
@@ -100,6 +107,18 @@ func completeDescription(d *huma.OpenAPI) {
 			}
 		}
 	}
+}
+
+// operationsOf returns all operations of an OpenAPI document.
+func operationsOf(d *huma.OpenAPI) (all []*huma.Operation) {
+	for _, p := range d.Paths {
+		for _, op := range []*huma.Operation{p.Get, p.Post, p.Patch, p.Delete} {
+			if op != nil {
+				all = append(all, op)
+			}
+		}
+	}
+	return all
 }
 
 // schemaOf returns a reference to the schema of a type.

@@ -43,7 +43,7 @@ type node struct {
 
 // cluster is the response of GET /v1/cluster: the state of all nodes, as the console shows it.
 type cluster struct {
-	Now      int64    `json:"now" doc:"Unix time in milliseconds."`
+	Now      int64    `json:"now_ms" doc:"Unix time in milliseconds."`
 	User     string   `json:"user" doc:"The user of this request. Empty if the server has no users."`
 	ReadOnly bool     `json:"read_only" doc:"This node refuses all changes over HTTP."`
 	Refusing string   `json:"refusing" doc:"Why appends are refused, or empty."`
@@ -51,9 +51,9 @@ type cluster struct {
 	Warnings []string `json:"warnings"`
 }
 
-// sinceOf returns the query parameter "since", a Unix time in milliseconds, or 0 if it is missing.
+// sinceOf returns the query parameter "since_ms", a Unix time in milliseconds, or 0 if it is missing.
 func sinceOf(r *http.Request) int64 {
-	ms, _ := strconv.ParseInt(r.URL.Query().Get("since"), 10, 64) // without it, all samples
+	ms, _ := strconv.ParseInt(r.URL.Query().Get("since_ms"), 10, 64) // without it, all samples
 	return ms
 }
 
@@ -82,7 +82,7 @@ func (s *Server) node(x *session, sinceMillis int64) (node, error) {
 
 // clusterQuery holds the query parameters of GET /v1/cluster.
 type clusterQuery struct {
-	Since int64 `query:"since" doc:"Only samples after this Unix time in milliseconds."`
+	Since int64 `query:"since_ms" doc:"Only samples after this Unix time in milliseconds."`
 }
 
 // describeCluster handles GET /v1/cluster.
@@ -197,7 +197,7 @@ func isConnectedToLeader(n health.Node) bool {
 // pollNode fetches the state of node n.Node into n. If that fails, it sets n.Error.
 func (s *Server) pollNode(ctx context.Context, n *node, since int64) {
 	address := n.Address // as the client knows it; the response overwrites it
-	url := fmt.Sprintf("http://%s%s?since=%d", s.options.Addresses.Reach(n.Node), nodePath, since)
+	url := fmt.Sprintf("http://%s%s?since_ms=%d", s.options.Addresses.Reach(n.Node), nodePath, since)
 	err := s.fetchNodeStatus(ctx, url, n)
 	if errno, ok := errors.AsType[syscall.Errno](err); ok {
 		err = errno // just "connection refused", for example, because the console already shows the address

@@ -2,9 +2,13 @@ package web
 
 import (
 	_ "embed"
+	"fmt"
+	"maps"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -26,7 +30,8 @@ Each server has these metrics at ` + "`/metrics`, besides the usual `go_*` and `
 [Monitoring](../guides/monitoring.md) has the alerts and the dashboard.
 `
 
-// docs/reference/metrics.md has each metric with its help text.
+// docs/reference/metrics.md has each metric with its help text. A metric is compatible with the last release if it has
+// the same type and labels, because an additional label changes the result of queries.
 func TestMetricsReferencePage(t *testing.T) {
 	st := state{limits: limit.New(limit.Plan{}), deadLetters: []coordinator.GroupCount{{}}}
 	st.Busiest = []broker.Load{{}}
@@ -36,7 +41,7 @@ func TestMetricsReferencePage(t *testing.T) {
 	st.dropTotals = map[share.State]uint64{share.Rejected: 0}
 	st.lags = []coordinator.Lag{{Partitions: []coordinator.PartitionLag{{Queue: &coordinator.QueueState{}}}}}
 	st.Limits, st.Refusals = []api.LimitStatus{{}}, []api.RefusalStatus{{}}
-	st.Bucket = &api.BucketStatus{Uploading: true, NewestBaseBackup: 1}
+	st.Bucket = &api.BucketStatus{Uploading: true, NewestBaseBackup: time.Unix(1, 0)}
 	st.groups = map[coordinator.GroupClass]int{{}: 0}
 	st.Cluster = &api.ClusterStatus{
 		Nodes: []api.NodeStatus{{Node: 2}}, Replicas: []api.ReplicaStatus{{Lag: new(uint64)}},
@@ -46,6 +51,7 @@ func TestMetricsReferencePage(t *testing.T) {
 	families, err := m.registry.Gather()
 	require.NoError(t, err)
 	page := metricsHead + reference.Header("metric", "type", "labels", "meaning")
+	var facts []string
 	for _, f := range families {
 		if !strings.HasPrefix(f.GetName(), "zue_") {
 			continue
@@ -54,11 +60,17 @@ func TestMetricsReferencePage(t *testing.T) {
 		for _, l := range f.GetMetric()[0].GetLabel() {
 			labels = append(labels, l.GetName())
 		}
-		page += reference.Row(reference.Code(f.GetName()), strings.ToLower(f.GetType().String()),
-			strings.Join(labels, ", "), f.GetHelp())
+		kind := strings.ToLower(f.GetType().String())
+		page += reference.Row(reference.Code(f.GetName()), kind, strings.Join(labels, ", "), f.GetHelp())
+		facts = append(facts, fmt.Sprintf("%s is a %s with the labels %v", f.GetName(), kind, labels))
 	}
 	for _, name := range regexp.MustCompile(`"(zue_\w+)"`).FindAllStringSubmatch(metricsSource, -1) {
 		require.Contains(t, page, "`"+name[1]+"`", "the state in this test must have a value for each metric")
 	}
 	reference.Check(t, "metrics.md", page)
+	reference.CheckInterface(t, "metrics", facts)
+}
+
+func TestRegistryInterface(t *testing.T) {
+	reference.CheckInterface(t, "registry", slices.Collect(maps.Keys(registryRoutes)))
 }

@@ -141,7 +141,7 @@ func (s *state) collectPlain(out metricSink) {
 		float64(s.Security.FailedAuthentications))
 	gauge("zue_oidc_keys_timestamp_seconds",
 		"Last successful fetch of the identity provider's keys, as Unix time; 0 if there was none.",
-		float64(s.Security.OIDCKeysFetched))
+		unixSeconds(s.Security.OIDCKeysFetched))
 	counter("zue_oidc_fetch_failures_total", "Failed attempts to fetch the identity provider's keys.",
 		float64(s.Security.OIDCFetchFailures))
 	gauge("zue_unauthenticated_connections",
@@ -149,7 +149,7 @@ func (s *state) collectPlain(out metricSink) {
 		float64(s.Security.UnauthenticatedConns))
 	gauge("zue_certificate_expiry_timestamp_seconds",
 		"Earliest expiry of the node's certificate and its CA certificates, as Unix time; 0 without TLS.",
-		float64(s.Security.FirstExpiry))
+		unixSeconds(s.Security.FirstExpiry))
 	gauge("zue_log_cut_files",
 		"Files that preserve bytes truncated from the log after a crash, and that an operator has not deleted yet.",
 		float64(len(s.CutFiles)))
@@ -262,7 +262,7 @@ func (s *state) collectBucket(out metricSink) {
 		"1 if this node does not see the cluster's bucket or, on the leader, if no majority of the nodes sees it.",
 		boolValue(b.Differs))
 	gauge("zue_tier_kept_objects", "Tiered objects that readers or restores need.", float64(b.Tier.KeptObjects))
-	gauge("zue_tier_max_objects", "The number of kept objects at which tiering stops.", float64(b.Tier.MaxObjects))
+	gauge("zue_tier_kept_objects_limit", "The number of kept objects at which tiering stops.", float64(b.Tier.MaxObjects))
 	gauge("zue_tier_objects", "Objects in the bucket that have the records of tiered topics.", float64(b.Tier.Objects))
 	gauge("zue_tier_bytes", "Size of the tiered objects.", float64(b.Tier.Bytes))
 	counter("zue_tier_read_bytes_total", "Bytes of tiered objects that this server has downloaded for readers.",
@@ -301,31 +301,39 @@ func (s *state) collectBucket(out metricSink) {
 		float64(b.Tier.ObjectsToCopy))
 	gauge("zue_tier_missing_objects", "Tiered objects that are missing or damaged; only on the leader.",
 		float64(b.Tier.Missing))
-	if b.NewestBaseBackup != 0 {
+	if !b.NewestBaseBackup.IsZero() {
 		gauge("zue_bucket_newest_base_backup_timestamp_seconds",
 			"Unix time of the newest base backup; only on a leader that knows of a base backup.",
-			float64(b.NewestBaseBackup)/1000)
+			unixSeconds(b.NewestBaseBackup))
 		gauge("zue_bucket_stored_bytes",
 			"Size of the bucket's objects; only on a leader that knows of a base backup.", float64(b.StoredBytes))
 	}
 }
 
+// unixSeconds returns a time as the value of a metric, or 0 for the zero time.
+func unixSeconds(t time.Time) float64 {
+	if t.IsZero() {
+		return 0
+	}
+	return float64(t.UnixMilli()) / 1000
+}
+
 // Metrics with labels.
 var (
 	replicaLag = prometheus.NewDesc("zue_replica_lag_records",
-		"Records by which a replica is behind, as the leader knows it.", []string{"replica"}, nil)
+		"Records by which a replica is behind, as the leader knows it.", []string{"peer"}, nil)
 	replicaInSync = prometheus.NewDesc("zue_replica_in_sync", "1 if a replica is in sync, as the leader knows it.",
-		[]string{"replica"}, nil)
+		[]string{"peer"}, nil)
 	replicaContact = prometheus.NewDesc("zue_replica_last_contact_seconds",
-		"Time since the leader has heard from a replica.", []string{"replica"}, nil)
+		"Time since the leader has heard from a replica.", []string{"peer"}, nil)
 	nodeConnected = prometheus.NewDesc("zue_node_connected", "1 if this node is connected to the peer.",
 		[]string{"peer"}, nil)
-	topicRecords = prometheus.NewDesc("zue_topic_records_total",
+	topicRecords = prometheus.NewDesc("zue_topic_appended_records_total",
 		"Records that were appended to a topic; only for the busiest topics.", []string{"topic"}, nil)
 	topicSize = prometheus.NewDesc("zue_topic_size_bytes",
 		"Size of a topic's readable batches, also the tiered ones; only for the busiest topics.", []string{"topic"},
 		nil)
-	topicBytes = prometheus.NewDesc("zue_topic_bytes_total",
+	topicBytes = prometheus.NewDesc("zue_topic_appended_bytes_total",
 		"Size of the batches that were appended to a topic; only for the busiest topics.", []string{"topic"}, nil)
 	groupLag = prometheus.NewDesc("zue_group_lag_records",
 		"Consumer lag of a group in a topic, or a share group's backlog, as the leader knows it; only for the "+

@@ -6,9 +6,9 @@ import (
 
 // The metrics of usage and quotas.
 var (
-	userBytesIn = prometheus.NewDesc("zue_user_bytes_in_total",
+	userBytesIn = prometheus.NewDesc("zue_user_appended_bytes_total",
 		"Bytes of records that a user has sent to be appended; only for the 100 busiest users.", []string{"user"}, nil)
-	userBytesOut = prometheus.NewDesc("zue_user_bytes_out_total",
+	userBytesOut = prometheus.NewDesc("zue_user_read_bytes_total",
 		"Bytes of records that a user has read from this node; only for the 100 busiest users.", []string{"user"}, nil)
 	userThrottled = prometheus.NewDesc("zue_user_throttled_total",
 		"How often a byte rate has delayed or refused a user, or told it to pause; only for the 100 busiest users.",

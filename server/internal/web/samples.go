@@ -21,11 +21,11 @@ const (
 // sample holds the append throughput and latency during one interval. Latencies are in microseconds, and 0 if there
 // were no appends.
 type sample struct {
-	Time    int64   `json:"time"`    // its end, as Unix time in milliseconds
-	Records float64 `json:"records"` // per second
-	Bytes   float64 `json:"bytes"`   // per second
-	P50     float64 `json:"p50"`
-	P99     float64 `json:"p99"`
+	Time    int64   `json:"time_ms"` // its end, as Unix time
+	Records float64 `json:"records_per_second"`
+	Bytes   float64 `json:"bytes_per_second"`
+	P50     float64 `json:"p50_us"`
+	P99     float64 `json:"p99_us"`
 }
 
 // sampleWindow keeps the last hour of append throughput and latency for the console's charts.

@@ -70,13 +70,13 @@ func TestMetrics(t *testing.T) {
 	promhttp.HandlerFor(m.registry, promhttp.HandlerOpts{}).ServeHTTP(text, httptest.NewRequest(http.MethodGet, "/", nil))
 	for _, line := range []string{
 		`zue_build_info{commit="` + program.Commit() + `",version="1.2.3"} 1`, `zue_appended_records_total 10`, `zue_append_duration_seconds_bucket{le="0.0032"} 1`,
-		`zue_replica_lag_records{replica="2"} 7`, `zue_replica_in_sync{replica="3"} 0`, `zue_replica_last_contact_seconds{replica="2"} 1.5`,
+		`zue_replica_lag_records{peer="2"} 7`, `zue_replica_in_sync{peer="3"} 0`, `zue_replica_last_contact_seconds{peer="2"} 1.5`,
 		`zue_node_connected{peer="2"} 1`, `zue_group_lag_records{group="billing",topic="orders"} 7`, `zue_group_members{group="billing"} 2`, `zue_disk_free_bytes 5.36870912e+09`, `zue_is_leader 1`,
 		`zue_group_partition_lag_records{group="billing",partition="3",topic="orders"} 7`,
 	} {
 		require.Contains(t, text.Body.String(), line+"\n")
 	}
-	require.NotContains(t, text.Body.String(), `zue_replica_lag_records{replica="3"}`, "it is unknown")
+	require.NotContains(t, text.Body.String(), `zue_replica_lag_records{peer="3"}`, "it is unknown")
 }
 
 func TestMetricsNameOnlyLongTransactions(t *testing.T) {

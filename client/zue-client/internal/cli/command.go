@@ -146,8 +146,19 @@ applied, for example after a timeout.`,
 	root.CompletionOptions.DisableDefaultCmd = true // cobra's own completion command accepts any argument
 	root.SetHelpCommand(helpCommand())
 	root.AddCommand(a.loginCommand(), a.logoutCommand())
-	root.AddCommand(a.profileCommand(), completionCommand(), program.VersionCommand(), program.DocsCommand())
+	root.AddCommand(a.profileCommand(), completionCommand(), a.versionCommand(), program.DocsCommand())
 	return root
+}
+
+// versionCommand returns the subcommand "version", which unlike the flag --version can print JSON.
+func (a *App) versionCommand() *cobra.Command {
+	cmd := program.VersionCommand()
+	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
+		root := cmd.Root()
+		result := map[string]string{"version": client.Version, "commit": program.Commit()}
+		return a.Print(root.Name()+" "+root.Version+"\n", result)
+	}
+	return cmd
 }
 
 // Parent sets up cmd as a pure group of subcommands, so that a missing or unknown subcommand is a usage error.

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/zue-log/zue/client"
-	"github.com/zue-log/zue/client/backup"
+	"github.com/zue-log/zue/internal/backup"
 	"github.com/zue-log/zue/internal/health"
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"

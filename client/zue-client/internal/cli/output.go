@@ -48,6 +48,15 @@ func (a *App) PrintList(text string, items []any) error {
 	return OutputError(err)
 }
 
+// Items converts a slice for [App.PrintList].
+func Items[T any](list []T) []any {
+	items := make([]any, len(list))
+	for i, item := range list {
+		items[i] = item
+	}
+	return items
+}
+
 // JSONLine returns result as one line of JSON. It ignores errors, so result must be a value that can always be encoded.
 func JSONLine(result any) []byte {
 	var b bytes.Buffer

@@ -12,8 +12,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/zue-log/zue/client"
-	"github.com/zue-log/zue/client/backup"
 	"github.com/zue-log/zue/client/zue-client/internal/cli"
+	"github.com/zue-log/zue/internal/backup"
 	"github.com/zue-log/zue/internal/location"
 	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/internal/progress"

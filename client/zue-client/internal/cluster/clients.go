@@ -61,7 +61,7 @@ func (a *app) listClients(ctx context.Context, s cli.Server, interval time.Durat
 	if !slices.Contains(errs, nil) {
 		return errs[0]
 	}
-	all := []nodeClient{}
+	var all []nodeClient
 	for i, n := range poll.Nodes {
 		if errs[i] != nil {
 			a.Warn("the connections of node %d are missing: %v", n.ID, errs[i])
@@ -80,7 +80,7 @@ func (a *app) listClients(ctx context.Context, s cli.Server, interval time.Durat
 		t.Add("%d\t%s\t%s\t%s\t%s\t%s\t%s/s\t%s/s", c.Node, cell(c.User), cell(c.Address), cell(c.Protocol),
 			cell(c.ClientID), cell(c.Software), units.Size(c.InRate), units.Size(c.OutRate))
 	}
-	return a.Print(t.String(), all)
+	return a.PrintList(t.String(), cli.Items(all))
 }
 
 func (a *app) clientsOf(ctx context.Context, n *health.Node, interval time.Duration) (api.ClientList, error) {

@@ -20,7 +20,7 @@ func TestExamine(t *testing.T) {
 		for i := range poll.Nodes {
 			poll.Nodes[i].Received = now
 			poll.Nodes[i].Status.Host = api.HostStatus{
-				Now:          now.UnixMilli(),
+				Now:          now,
 				FreeBytes:    50,
 				DiskBytes:    100,
 				ReserveBytes: 1,
@@ -62,7 +62,7 @@ func TestExamine(t *testing.T) {
 			"--sync differs: always on node 1, 2; never on node 3: use the same value on all nodes"},
 		{func(poll *statusPoll) { poll.Nodes[2].Status.Host.Settings["quorum in cluster.conf"] = "3" }, false,
 			"quorum in cluster.conf differs: 3 on node 3; not set on node 1, 2: use the same value on all nodes"},
-		{func(poll *statusPoll) { poll.Nodes[1].Status.Host.Now -= 3600_000 }, false,
+		{func(poll *statusPoll) { poll.Nodes[1].Received = poll.Nodes[1].Received.Add(time.Hour) }, false,
 			"the clocks of the nodes differ by 1h: set up a time service such as chrony on all of them"},
 		{func(poll *statusPoll) {
 			poll.Leader.Cluster.Replicas[0].InSync, poll.Leader.Cluster.Replicas[0].Lag = false, &lag
@@ -138,7 +138,7 @@ func TestExamineSlowTopics(t *testing.T) {
 func TestExamineBucket(t *testing.T) {
 	t.Parallel()
 	examine := func(b api.BucketStatus) []health.Problem {
-		b.Location, b.IntervalSeconds, b.Uploading, b.NewestBaseBackup = "s3://b", 15, true, 1
+		b.Location, b.IntervalSeconds, b.Uploading, b.NewestBaseBackup = "s3://b", 15, true, time.Unix(1, 0)
 		return fixed(func(poll *statusPoll) { poll.Leader.Bucket, poll.Nodes[1].Status.Bucket = &b, &api.BucketStatus{} }).Problems()
 	}
 	require.Empty(t, examine(api.BucketStatus{LagSeconds: 14, NeedsBaseBackup: true}))

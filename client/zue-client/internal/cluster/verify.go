@@ -191,10 +191,10 @@ func (v *verification) narrowToComparable(nodes []*api.Status) {
 func (a *app) compareHashes(ctx context.Context, v *verification) error {
 	var failed error
 	// differ returns each node's entry at an offset if they are not all equal, and otherwise nil.
-	differ := func(offset uint64) []client.LogPosition {
+	differ := func(offset uint64) []api.LogHash {
 		positions, err := v.positionsAt(a.Limit(ctx), offset)
 		failed = errors.Join(failed, err)
-		if err != nil || !slices.ContainsFunc(positions, func(p client.LogPosition) bool { return p != positions[0] }) {
+		if err != nil || !slices.ContainsFunc(positions, func(p api.LogHash) bool { return p != positions[0] }) {
 			return nil
 		}
 		return positions
@@ -220,8 +220,8 @@ func (a *app) compareHashes(ctx context.Context, v *verification) error {
 }
 
 // positionsAt asks all nodes concurrently for the index, term and hash of the log entry that contains a global offset.
-func (v *verification) positionsAt(ctx context.Context, offset uint64) ([]client.LogPosition, error) {
-	positions := make([]client.LogPosition, len(v.Nodes))
+func (v *verification) positionsAt(ctx context.Context, offset uint64) ([]api.LogHash, error) {
+	positions := make([]api.LogHash, len(v.Nodes))
 	errs := make([]error, len(v.Nodes))
 	var wg sync.WaitGroup
 	for i := range v.Nodes {

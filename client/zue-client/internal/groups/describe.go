@@ -51,28 +51,27 @@ func (a *app) describeGroup(ctx context.Context, c *client.Client, args []string
 		d.addConsumers(&g)
 	}
 	if len(settings) > 0 {
-		d.items = append(d.items, map[string]any{"settings": settings})
 		d.text.Add("\nsettings: %s", cli.FormatSettings(settings))
 	}
-	return a.PrintList(d.text.String(), d.items)
+	return a.Print(d.text.String(), struct {
+		api.Group
+		Settings client.Settings `json:"settings,omitempty"`
+	}{g, settings})
 }
 
-// groupDescription collects the output of "group describe", both as text and as lines of JSON.
-type groupDescription struct {
-	text  cli.Table
-	items []any
-}
+// groupDescription collects the text of "group describe".
+type groupDescription struct{ text cli.Table }
 
 // groupPartition is a partition in the output of describe. If the group has committed no offset, Committed and End are
 // -1, and Lag is 0.
 type groupPartition struct {
-	Topic     string `json:"topic"`
-	Partition int32  `json:"partition"`
-	Committed int64  `json:"committed"`
-	End       int64  `json:"end_offset"`
-	Lag       int64  `json:"lag"`
-	Client    string `json:"client,omitempty"`
-	Host      string `json:"host,omitempty"`
+	Topic     string
+	Partition int32
+	Committed int64
+	End       int64
+	Lag       int64
+	Client    string
+	Host      string
 }
 
 // partitionsOf returns the partitions in which a group has an offset or a member, sorted.
@@ -122,7 +121,6 @@ func (d *groupDescription) addPartitions(g *api.Group) {
 		cli.Printable(g.Name), units.Count(len(g.Members), "member"), g.State)
 	d.text.Add("topic\tpartition\tcommitted\tend\tlag\tmember")
 	for _, p := range partitionsOf(g) {
-		d.items = append(d.items, p)
 		offsets := "-\t-\t-"
 		if p.Committed >= 0 {
 			offsets = fmt.Sprintf("%d\t%d\t%d", p.Committed, p.End, p.Lag)
@@ -132,42 +130,26 @@ func (d *groupDescription) addPartitions(g *api.Group) {
 	}
 }
 
-// describedMember is a member of a consumer group in the output of describe.
-type describedMember struct {
-	Client string `json:"client"`
-	Host   string `json:"host"`
-	*api.Subscription
-	Partitions int  `json:"partitions"`
-	Classic    bool `json:"classic,omitempty"` // it uses the classic protocol, as during a migration
-}
-
 // addConsumers adds a table of the members of a KIP-848 group, with the number of partitions that each still has to
 // give up or receive. The table shows for which members a rebalance is waiting.
 func (d *groupDescription) addConsumers(g *api.Group) {
 	d.text.Add("\nconsumer protocol, assignor %s\nmember\tpartitions\tto give up\tto get\tsubscription",
 		cli.Printable(g.Protocol))
-	var members []describedMember
-	for _, member := range g.Members {
-		m := describedMember{
-			Client:       member.ClientID,
-			Host:         hostOf(&member),
-			Subscription: member.Subscription,
-			Classic:      member.Type == api.ClassicGroup,
+	for _, m := range g.Members {
+		partitions := 0
+		for _, assigned := range m.Assignment {
+			partitions += len(assigned.Partitions)
 		}
-		for _, assigned := range member.Assignment {
-			m.Partitions += len(assigned.Partitions)
-		}
-		name := cli.Printable(m.Client + m.Host)
-		if m.Classic {
+		s := m.Subscription
+		name := cli.Printable(m.ClientID + hostOf(&m))
+		if m.Type == api.ClassicGroup { // as during a migration
 			name += " (classic)"
 		}
-		if m.Restarting {
+		if s.Restarting {
 			name += " (restarting)"
 		}
-		members = append(members, m)
-		d.text.Add("%s\t%d\t%d\t%d\t%s", name, m.Partitions, m.Revoking, m.Missing, formatSubscription(m.Subscription))
+		d.text.Add("%s\t%d\t%d\t%d\t%s", name, partitions, s.Revoking, s.Missing, formatSubscription(s))
 	}
-	d.items = append(d.items, map[string]any{"assignor": g.Protocol, "members": members})
 }
 
 func formatSubscription(s *api.Subscription) string {
@@ -188,7 +170,6 @@ func (d *groupDescription) addQueues(g *api.Group) {
 		if q.Age != nil {
 			age = units.Duration(time.Duration(*q.Age) * time.Second)
 		}
-		d.items = append(d.items, o)
 		d.text.Add("%s\t%d\t%d\t%d\t%d\t%d\t%d\t%d\t%s",
 			cli.Printable(o.Topic), o.Partition, o.Offset, o.Lag, q.Locked, q.Delayed, q.Dropped, q.Dead, age)
 	}
@@ -196,14 +177,7 @@ func (d *groupDescription) addQueues(g *api.Group) {
 		return
 	}
 	d.text.Add("\nmember\tsubscription")
-	var members []any
 	for _, m := range g.Members {
-		members = append(members, map[string]any{
-			"client": m.ClientID,
-			"host":   hostOf(&m),
-			"topics": m.Subscription.Topics,
-		})
 		d.text.Add("%s\t%s", cli.Printable(m.ClientID+hostOf(&m)), formatSubscription(m.Subscription))
 	}
-	d.items = append(d.items, map[string]any{"members": members})
 }

@@ -110,14 +110,6 @@ func (o *resetOptions) parseFlags(cmd *cobra.Command) error {
 	return nil
 }
 
-// resetOffset is a partition in the output of reset. Old is -1 if the group has committed no offset.
-type resetOffset struct {
-	Topic     string `json:"topic"`
-	Partition int32  `json:"partition"`
-	Old       int64  `json:"old"`
-	New       int64  `json:"new"`
-}
-
 // resetGroup implements "group reset", and prints the old and the new offset of each partition.
 func (a *app) resetGroup(ctx context.Context, c *client.Client, r api.Reset) error {
 	result, err := c.ResetGroup(ctx, r)
@@ -140,19 +132,15 @@ func (a *app) resetGroup(ctx context.Context, c *client.Client, r api.Reset) err
 		defer a.Warn("dry run: nothing was changed")
 	}
 	var t cli.Table
-	var items []any
 	t.Add("topic\tpartition\told\tnew")
 	for _, o := range result.Offsets {
-		item := resetOffset{o.Topic, o.Partition, -1, int64(o.To)}
 		old := "-"
 		if o.From != nil {
-			item.Old = int64(*o.From)
-			old = strconv.FormatInt(item.Old, 10)
+			old = strconv.FormatUint(*o.From, 10)
 		}
-		items = append(items, item)
 		t.Add("%s\t%d\t%s\t%d", cli.Printable(o.Topic), o.Partition, old, o.To)
 	}
-	return a.PrintList(t.String(), items)
+	return a.PrintList(t.String(), cli.Items(result.Offsets))
 }
 
 // readOffsets reads the file of --to-file. Fields are separated by spaces, as for rpk, or by commas, as for

@@ -202,7 +202,7 @@ Until you run "import finish", clients can read these topics but cannot append t
 standard error.`,
 		Example: `  zue-client import run --from kafka1:9092 --follow --rate 50MiB`,
 	}
-	cmd.Flags().BoolVarP(&follow, "follow", "f", false, "keep copying new records and topics until Ctrl-C")
+	cmd.Flags().BoolVarP(&follow, "follow", "F", false, "keep copying new records and topics until Ctrl-C")
 	f.addRate(cmd)
 	return a.withImporter(cmd, &f, func(ctx context.Context, im *importer.Importer) error {
 		stop := a.showImportProgress(im)

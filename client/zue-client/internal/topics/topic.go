@@ -282,13 +282,6 @@ func withheldOffsets(usage []client.Usage) (lines []string) {
 	return lines
 }
 
-// topicSetting is one setting in the output of "topic describe".
-type topicSetting struct {
-	Name    string `json:"name"`
-	Value   string `json:"value"`
-	Default bool   `json:"default"`
-}
-
 func (a *app) describeTopic(ctx context.Context, s cli.Server, name string) error {
 	return a.WithClient(ctx, s, s.Reading(), func(ctx context.Context, c *client.Client) error {
 		topic, err := c.Topic(ctx, name)
@@ -328,9 +321,7 @@ func (a *app) describeTopic(ctx context.Context, s cli.Server, name string) erro
 				cli.Printable(source))
 		}
 		t.Add("\nsetting\tvalue")
-		shown := make([]topicSetting, len(settings))
-		for i, set := range settings {
-			shown[i] = topicSetting{set.Name, set.Value, !set.Overridden}
+		for _, set := range settings {
 			value := cli.WithUnit(set.Name, set.Value)
 			if !set.Overridden {
 				value += " (default)"
@@ -340,9 +331,9 @@ func (a *app) describeTopic(ctx context.Context, s cli.Server, name string) erro
 		return a.Print(t.String(), struct {
 			Topic      string           `json:"topic"`
 			Partitions []partitionUsage `json:"partitions"`
-			Settings   []topicSetting   `json:"settings"`
+			Settings   []api.Setting    `json:"settings"`
 			Source     string           `json:"import_source,omitempty"`
 			Importing  bool             `json:"importing,omitempty"`
-		}{name, partitions, shown, source, importing})
+		}{name, partitions, settings, source, importing})
 	})
 }

@@ -199,8 +199,9 @@ func parseACLs(permissions string, resources []string) (acls []api.ACL, err erro
 	return acls, nil
 }
 
-func parsePermission(word string) (p api.Permission, err error) {
-	if p.UnmarshalText([]byte(word)) != nil {
+func parsePermission(word string) (api.Permission, error) {
+	p, known := api.ParsePermission(word)
+	if !known {
 		return p, program.Usagef("permission %q: must be read, write, describe, create, delete, alter, "+
 			"describe-configs, alter-configs or admin", word)
 	}

@@ -138,5 +138,5 @@ func (a *app) listQuotas(ctx context.Context, c *client.Client) error {
 			t.Add("%s\t%s\t%d\t%d", q.QuotaEntity, q.Name, q.Value, *q.Used)
 		}
 	}
-	return a.Print(t.String(), list.Quotas)
+	return a.PrintList(t.String(), cli.Items(list.Quotas))
 }

@@ -81,5 +81,5 @@ func (a *app) listRoles(ctx context.Context, c *client.Client, _ []string) error
 		}
 		t.Add("%s\t%s\t%s", cli.Printable(r.Name), listOrDash(r.Users), permissions)
 	}
-	return a.Print(t.String(), append([]api.Role{}, all...))
+	return a.PrintList(t.String(), cli.Items(all))
 }

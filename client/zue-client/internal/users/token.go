@@ -182,7 +182,7 @@ func (a *app) printTokens(users []api.User) error {
 				listOrDash(r.Roles))
 		}
 	}
-	return a.Print(t.String(), rows)
+	return a.PrintList(t.String(), cli.Items(rows))
 }
 
 func tokenIDs(u api.User) (ids []string) {

@@ -143,7 +143,7 @@ func (a *app) listUsers(ctx context.Context, c *client.Client) error {
 	for _, u := range all {
 		t.Add("%s\t%s\t%s", cli.Printable(u.Name), listOrDash(u.Roles), listOrDash(u.ACLs))
 	}
-	return a.Print(t.String(), append([]api.User{}, all...))
+	return a.PrintList(t.String(), cli.Items(all))
 }
 
 // listOrDash returns items separated by commas, or "-" if there are none.

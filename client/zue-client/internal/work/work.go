@@ -293,9 +293,8 @@ func (r *receiveResponse) jobs(topic string) (jobs []job, err error) {
 			lockDuration: time.Duration(r.LockMillis) * time.Millisecond,
 			backoff:      time.Duration(r.BackoffMillis) * time.Millisecond,
 		}
-		const defaultTimestamp = 0
-		j.Record, err = recordtext.ParseJSON(d.Record, defaultTimestamp)
-		var position struct{ Offset uint64 } // ParseJSON ignores the offset
+		j.Record, err = recordtext.ParseResponse(d.Record)
+		var position struct{ Offset uint64 } // ParseResponse ignores the offset
 		if err = cmp.Or(err, json.Unmarshal(d.Record, &position)); err != nil {
 			return nil, fmt.Errorf("parse a record in the server's response: %w", err)
 		}

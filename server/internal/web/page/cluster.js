@@ -56,9 +56,9 @@ function lag(node, leader) {
 // leaderSamples returns the samples of the node that led at each time. The other nodes report 0, each at its own times.
 export function leaderSamples(samplesByNode) {
   const near = 12e3; // a little more than the time between two samples of a node
-  const all = samplesByNode.flat().sort((a, b) => a.time - b.time);
-  const busy = all.filter((s) => s.records > 0);
-  return all.filter((s) => s.records > 0 || !busy.some((b) => Math.abs(b.time - s.time) < near));
+  const all = samplesByNode.flat().sort((a, b) => a.time_ms - b.time_ms);
+  const busy = all.filter((s) => s.records_per_second > 0);
+  return all.filter((s) => s.records_per_second > 0 || !busy.some((b) => Math.abs(b.time_ms - s.time_ms) < near));
 }
 
 function charts() {
@@ -66,17 +66,17 @@ function charts() {
   const shared = { points: leaderSamples([...health.samples.values()]), now: Date.now() + health.clockOffset };
   if (health.cluster.refusing) shared.instead = "refused";
   if (health.failure) shared.instead = "unknown";
-  const quantiles = [{ label: "median", field: "p50" }, { label: "p99", field: "p99" }];
+  const quantiles = [{ label: "median", field: "p50_us" }, { label: "p99", field: "p99_us" }];
   return section("charts", "Appends", el("div", { class: "charts" },
-    chart({ ...shared, title: "Records per second", format: number, lines: [{ field: "records" }] }),
-    chart({ ...shared, title: "Bytes per second", format: bytes, lines: [{ field: "bytes" }] }),
+    chart({ ...shared, title: "Records per second", format: number, lines: [{ field: "records_per_second" }] }),
+    chart({ ...shared, title: "Bytes per second", format: bytes, lines: [{ field: "bytes_per_second" }] }),
     chart({ ...shared, title: "Latency", format: latency, lines: quantiles })));
 }
 
 // bucket shows the state of backups and tiered storage, as reported by the leader, the only node that uploads.
 function bucket(cluster) {
   const upload = cluster.nodes.map((n) => n.status?.bucket).find((b) => b?.uploading);
-  const age = (time) => (time ? `${duration(Math.max(cluster.now - time, 0) / 1000)} ago` : "–");
+  const age = (time) => (time ? `${duration(Math.max(cluster.now_ms - Date.parse(time), 0) / 1000)} ago` : "–");
   const columns = [
     { title: "Location", cell: (b) => b.location },
     { title: "Upload lag", numeric: true, cell: (b) => el("span", { class: b.lag_seconds > b.interval_seconds && "bad" }, duration(b.lag_seconds)) },

@@ -68,7 +68,7 @@ export function groupView(view, name, tab) {
   const summary = el("div");
   const show = (group) => {
     const now = Date.now() + health.clockOffset;
-    const points = [...group.lag_samples, { time: now, lag: group.lag }];
+    const points = [...group.lag_samples, { time_ms: now, lag: group.lag }];
     const shares = group.type === "share";
     const offsets = shares ? group.offsets.map(queueRow) : group.offsets;
     if (tab !== "members") list.columns = offsetList.columns.concat(shares ? queueColumns : []);

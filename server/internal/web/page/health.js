@@ -29,8 +29,8 @@ export function watchHealth() {
 
 async function update(signal) {
   try {
-    const cluster = await get("cluster", { since: oldestLastSample() }, signal);
-    Object.assign(health, { cluster, failure: "", clockOffset: cluster.now - Date.now() });
+    const cluster = await get("cluster", { since_ms: oldestLastSample() }, signal);
+    Object.assign(health, { cluster, failure: "", clockOffset: cluster.now_ms - Date.now() });
     addSamples(cluster);
     showUser(cluster);
   } catch (error) {
@@ -44,15 +44,15 @@ async function update(signal) {
 
 function oldestLastSample() {
   const reachable = health.cluster?.nodes.filter((n) => n.status) ?? [];
-  const times = reachable.map((n) => health.samples.get(n.node).at(-1)?.time ?? 0);
+  const times = reachable.map((n) => health.samples.get(n.node).at(-1)?.time_ms ?? 0);
   return times.length ? Math.min(...times) : 0;
 }
 
 function addSamples(cluster) {
   for (const { node, samples } of cluster.nodes) {
     const known = health.samples.get(node) ?? [];
-    const added = (samples ?? []).filter((s) => s.time > (known.at(-1)?.time ?? 0));
-    health.samples.set(node, [...known, ...added].filter((s) => s.time > cluster.now - hour));
+    const added = (samples ?? []).filter((s) => s.time_ms > (known.at(-1)?.time_ms ?? 0));
+    health.samples.set(node, [...known, ...added].filter((s) => s.time_ms > cluster.now_ms - hour));
   }
 }
 

@@ -227,7 +227,7 @@ func (v *view) pendingReload(n *node) string {
 			return fmt.Sprintf("%v cannot reload files: upgrade it", n)
 		case !n.installed.hasShortSecret() && !slices.Equal(st.Security.Secrets, names):
 			return fmt.Sprintf("%v has not loaded its secrets", n)
-		case n.installed.tls != tlsOff && st.Security.CertificateExpires != expiry(n.installed.cert).Unix():
+		case n.installed.tls != tlsOff && !st.Security.CertificateExpires.Equal(expiry(n.installed.cert)):
 			return fmt.Sprintf("%v has not loaded its certificate", n)
 		default:
 			return ""
