@@ -15,6 +15,7 @@ part_lint() {
     step go test -count=1 ./tools/docs ./tools/layers
     step tests/compatibility/interfaces/compare.sh
     step shell_scripts
+    step go run github.com/rhysd/actionlint/cmd/actionlint@v1.7.12
     step copyright_is_current
     step build_files_are_current
     step each_target_is_in_one_group

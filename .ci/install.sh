@@ -6,9 +6,13 @@ programs=${XDG_CACHE_HOME:-$HOME/.cache}/zue-ci
 mkdir -p "$programs/bin"
 export PATH=$programs/bin:$PATH:/usr/sbin
 
+# The command that runs another one as root. On a hosted runner, the script runs as a user who may call sudo.
+as_root=(env)
+[ "$(id -u)" = 0 ] || as_root=(sudo --non-interactive --preserve-env env "PATH=$PATH" "HOME=$HOME")
+
 require_apt() {
-    if [ "$(id -u)" != 0 ] || ! command -v apt-get >/dev/null; then
-        echo "cannot install packages without root and apt: install $1 yourself"
+    if ! command -v apt-get >/dev/null || ! "${as_root[@]}" true 2>/dev/null; then
+        echo "cannot install packages without apt, and root or sudo without a password: install $1 yourself"
         return 1
     fi
 }
@@ -25,12 +29,13 @@ install_debian() {
     [ ${#missing[@]} != 0 ] || return 0
     require_apt "${missing[*]}"
     if [ ! -e $policy ]; then # otherwise the packages would start servers
-        printf '#!/bin/sh\nexit 101\n' >$policy
-        chmod +x $policy
-        trap 'rm -f /usr/sbin/policy-rc.d' EXIT # each step is a subshell
+        printf '#!/bin/sh\nexit 101\n' | "${as_root[@]}" tee $policy >/dev/null
+        "${as_root[@]}" chmod +x $policy
+        trap '"${as_root[@]}" rm -f /usr/sbin/policy-rc.d' EXIT # each step is a subshell
     fi
-    apt-get -qq update
-    DEBIAN_FRONTEND=noninteractive apt-get -qq install -y --no-install-recommends "${missing[@]}" >/dev/null
+    "${as_root[@]}" apt-get -qq update
+    "${as_root[@]}" DEBIAN_FRONTEND=noninteractive \
+        apt-get -qq install -y --no-install-recommends "${missing[@]}" >/dev/null
 }
 
 # Installs the package $1 (NAME=VERSION) from conda-forge, and puts the programs that follow on PATH.
@@ -75,12 +80,13 @@ install_kubernetes() {
 
 # Only unpacks Debian's package, because installing it would add a Prometheus service to the machine.
 install_promtool() {
-    local dir
+    local dir package=promtool
     ! command -v promtool >/dev/null || return 0
     require_apt promtool
     dir=$(mktemp -d)
-    apt-get -qq update
-    (cd "$dir" && apt-get -qq download prometheus && dpkg -x prometheus_*.deb . && install usr/bin/promtool "$programs/bin")
+    "${as_root[@]}" apt-get -qq update
+    apt-cache show promtool >/dev/null 2>&1 || package=prometheus # as in Debian 12
+    (cd "$dir" && apt-get -qq download $package && dpkg -x ./*.deb . && install usr/bin/promtool "$programs/bin")
     rm -rf "$dir"
 }
 

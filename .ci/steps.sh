@@ -59,11 +59,12 @@ main() {
     local name names=("$@")
     case $* in
     '') names=(lint tests seeds "$(oldest_suite)") ;;
+    list) printf '%s\n' lint tests seeds && suites && return ;;
     all) mapfile -t names < <(suites) ;;
     esac
     for name in "${names[@]}"; do
         if ! is_function "part_$name" && ! is_function "suite_$name"; then
-            echo "usage: .ci/run [all | NAME...], where NAME is one of: lint tests seeds $(suites | xargs)" >&2
+            echo "usage: .ci/run [all | list | NAME...], where NAME is one of: lint tests seeds $(suites | xargs)" >&2
             exit 2
         fi
     done

@@ -36,4 +36,5 @@ expect 0 'lint tests seeds old:'
 expect 1 'lint tests seeds broken:'
 expect 1 'lint tests seeds broken:' # a failure is not recorded
 expect 1 '3 passed, 1 failed' all
+expect 0 'broken' list
 expect 2 'broken new old' lint typo

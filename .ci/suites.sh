@@ -1,6 +1,8 @@
 # shellcheck shell=bash
-# shellcheck disable=SC2154 # checks.sh sets packages
+# shellcheck disable=SC2154 # checks.sh sets packages, and install.sh sets as_root and programs
 # The slow suites. Each one installs the programs that it needs, and should then take about 8 minutes on two cores.
+
+launcher=(env) # the command that runs "go test"
 
 # Runs only the tests in the files with the build tag $1. The other arguments are flags for "go test".
 tagged_tests() {
@@ -9,7 +11,19 @@ tagged_tests() {
     [ ${#files[@]} != 0 ] || { echo "no test file has the build tag $1" && return 1; }
     mapfile -t dirs < <(dirname "${files[@]/#/./}" | sort -u)
     names=$(sed -nE 's/^func (Test\w+)\(.*/\1/p' "${files[@]}" | paste -sd '|')
-    go test -count=1 -timeout 40m -tags "$1" -run "^($names)\$" "${@:2}" "${dirs[@]}"
+    "${launcher[@]}" go test -count=1 -timeout 40m -tags "$1" -run "^($names)\$" "${@:2}" "${dirs[@]}"
+}
+
+# Like tagged_tests, for tests that need root because they create network namespaces.
+tagged_root_tests() {
+    local launcher=("${as_root[@]}")
+    # Later steps could not write to the directories that root creates in the user's caches. Each step is a subshell.
+    [ "$(id -u)" = 0 ] || trap return_caches EXIT
+    tagged_tests "$@"
+}
+
+return_caches() {
+    "${as_root[@]}" chown -R --from=root "$(id -u):$(id -g)" "$(go env GOCACHE)" "$(go env GOMODCACHE)" "$programs"
 }
 
 suite_race() {
@@ -34,7 +48,7 @@ suite_faults() {
     step install_debian ip:iproute2 strace
     step install_seaweedfs
     step install_azurite
-    step tagged_tests faults -parallel 3
+    step tagged_root_tests faults -parallel 3
     step tagged_tests level2
 }
 
