@@ -138,8 +138,9 @@ type segment struct {
 // must call Close.
 //
 // The error wraps vfs.ErrLocked if a process uses the directory, core.ErrState if its state is invalid, ErrIncomplete
-// or ErrNoDeletion if the log cannot end at Options.Until, ErrInterrupted if the directory needs [Resume], and
-// [fs.ErrNotExist] if there is no such directory. Damage is in the result, and is no error.
+// or ErrNoDeletion if the log cannot end at Options.Until, ErrInterrupted if the directory needs [Resume],
+// catalog.ErrNewerFormat if a newer program has written the log, and [fs.ErrNotExist] if there is no such directory.
+// Damage is in the result, and is no error.
 func Open(ctx context.Context, dir string, o Options) (*Source, error) { return open(ctx, dir, nil, o) }
 
 // open reads and verifies the old log in dir, which is a directory or a tar archive. plan describes the backup from
@@ -260,6 +261,12 @@ func (s *Source) visit(item inspect.Item) (err error) {
 	current := len(s.segments) - 1
 	switch item := item.(type) {
 	case *inspect.StateItem:
+		// One newer copy is enough, because a crash can interrupt a newer program between writing the two.
+		for _, copyErr := range item.Copies {
+			if errors.Is(copyErr, storage.ErrVersion) {
+				return newerFileError(item.Path, copyErr)
+			}
+		}
 		s.state = *item
 		s.state.Data = append([]byte(nil), item.Data...)
 		if s.Former, err = core.ReadFormer(s.state.Data); err != nil {
@@ -304,12 +311,22 @@ func (s *Source) visit(item inspect.Item) (err error) {
 			s.segments[current].last, s.End = item.Next, item.Next
 		}
 	case *inspect.DamageItem:
+		// An index is only a cache, so its version does not matter.
+		if errors.Is(item.Err, storage.ErrVersion) && strings.HasSuffix(item.Path, ".log") {
+			return newerFileError(item.Path, item.Err)
+		}
 		s.visitDamage(item)
 	case *inspect.GapItem:
 		const damagedBytes = 0 // the entries are missing altogether
 		s.noteDamage(item.Corruption(), damagedBytes, item.DurableIndex.Index)
 	}
 	return nil
+}
+
+// newerFileError refuses a file that has a valid checksum, but an unknown version. Such a file must not count as
+// damaged, because a salvage would then build a log without its records.
+func newerFileError(path string, err error) error {
+	return fmt.Errorf("%s: %w: %w", path, err, catalog.ErrNewerFormat)
 }
 
 // visitDamage records damage that the walk through the old log has found.
