@@ -143,12 +143,6 @@ func (in *instance) startNode() error {
 		in.cluster.Close()
 		return fmt.Errorf("start node %d: %w", o.Self, err)
 	}
-	if _, exists := in.node.Catalog().Lookup(wire.FormerUsersTopic); exists {
-		in.node.Stop()
-		in.cluster.Close()
-		return fmt.Errorf("%s has users in an earlier format, which this version of Zue cannot enforce: "+
-			"start with an empty directory", o.Dir)
-	}
 	in.cluster.Start(in.node)
 	in.awaitSelfElection()
 	if !identity.Member && in.cluster.Alone() {

@@ -19,17 +19,13 @@ const (
 // SchemasTopic stores the schema registry.
 const SchemasTopic = ReservedPrefix + "schemas"
 
-// FormerUsersTopic is the topic in which earlier builds of Zue stored their users. A server refuses to start if its log
-// has this topic, because it would find no users and serve the log without authentication.
-const FormerUsersTopic = "__users"
-
 // kafkaTopics lists the names that Kafka's tools treat as a broker's internal topics.
 var kafkaTopics = []string{OffsetsTopic, "__transaction_state", "__share_group_state", "__cluster_metadata"}
 
-// ReservedTopic reports whether a name begins with [ReservedPrefix], or is [FormerUsersTopic] or that of one of Kafka's
-// internal topics. No client may create, change or delete such a topic, or append to it.
+// ReservedTopic reports whether a name begins with [ReservedPrefix], or is that of one of Kafka's internal topics.
+// No client may create, change or delete such a topic, or append to it.
 func ReservedTopic(name string) bool {
-	return strings.HasPrefix(name, ReservedPrefix) || name == FormerUsersTopic || slices.Contains(kafkaTopics, name)
+	return strings.HasPrefix(name, ReservedPrefix) || slices.Contains(kafkaTopics, name)
 }
 
 // The topics of the audit log: one for administrative changes, and one for authentications and refusals.
