@@ -1,0 +1,22 @@
+//go:build upgrade
+
+package compatibility
+
+import (
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/zue-log/zue/tests/harness"
+)
+
+// Someone who changes a fixture can change its checksums too, but not the commit of its release.
+func TestFixturesAreThoseOfTheirReleases(t *testing.T) {
+	for version, commit := range releases(t) {
+		fixture := filepath.Join("testdata", version)
+		changed := harness.Command(t, "git", "diff", "--name-status", commit, "--", fixture)
+		require.Empty(t, strings.TrimSpace(changed), "%s has changed since release %s", fixture, version)
+	}
+}
