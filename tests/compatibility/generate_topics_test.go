@@ -5,6 +5,7 @@ package compatibility
 import (
 	"fmt"
 	"slices"
+	"strconv"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -15,8 +16,9 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
-// recordTime is the timestamp of most records, in milliseconds.
-var recordTime = time.Date(2026, 1, 5, 10, 0, 0, 0, time.UTC).UnixMilli()
+// recordTime is the timestamp of most records, in milliseconds. It is long past, because scripts append such records
+// too, and servers refuse timestamps in the future.
+var recordTime = time.Date(2020, 1, 5, 10, 0, 0, 0, time.UTC).UnixMilli()
 
 // codecs returns all codecs that Zue knows.
 func codecs() (all []batch.Codec) {
@@ -115,7 +117,7 @@ func (c *cluster) writeRecords(reads, writes string) {
 	binary := object{"partition": 1, "key_base64": "gA==", "value_base64": "/wA=", "timestamp": nil}
 	c.do("POST /v1/topics/orders/records", object{"records": list{binary}})
 	c.expect(reads, readAll("orders", 0, records...), readAll("orders", 1, binary), step{
-		Request:  "GET /v1/topics/orders/records?partition=0&limit=1&since=2026-01-05T10:00:02Z",
+		Request:  "GET /v1/topics/orders/records?partition=0&limit=1&since=2020-01-05T10:00:02Z",
 		Response: object{"records": list{object{"offset": 6}}},
 	})
 	c.expect(writes, appendAt("orders", len(records)))
@@ -148,14 +150,19 @@ func field(value any, path ...any) any {
 func (c *cluster) writeSettings() {
 	c.createTopic("settings", 1, nil)
 	for _, path := range []string{"/v1/topics/settings", "/v1/groups/settings/settings"} {
-		values := object{}
 		var expected list
-		for _, setting := range c.do("GET "+path, nil)["settings"].(list) {
-			name, value := field(setting, "name").(string), field(setting, "value")
-			values[name] = value
+		for i, setting := range c.do("GET "+path, nil)["settings"].(list) {
+			name := field(setting, "name").(string)
+			// A value of its own shows it if a later version confuses two settings. Where the server refuses the
+			// number, the default has to do.
+			var value any = strconv.Itoa(1_100_000 + i)
+			change := step{Request: "PATCH " + path, Body: object{"settings": object{name: value}}}
+			if _, err := c.leader.try(change); err != nil {
+				value = field(setting, "value")
+				c.do(change.Request, object{"settings": object{name: value}})
+			}
 			expected = append(expected, object{"name": name, "value": value, "overridden": true})
 		}
-		c.do("PATCH "+path, object{"settings": values})
 		c.expect(contents, step{Request: "GET " + path, Response: object{"settings": append(expected, andOthers)}})
 	}
 

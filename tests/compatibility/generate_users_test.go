@@ -105,7 +105,7 @@ func (c *cluster) writeAuditLog() {
 		wire.AccessAuditTopic: {"event": "authorization", "outcome": "denied", "user": "shop"},
 	} {
 		read := step{
-			Request:  "GET /v1/topics/" + topic + "/records?values=json",
+			Request:  "GET /v1/topics/" + topic + "/records?values=json&limit=10000",
 			Response: object{"records": list{object{"value": event}, andOthers}},
 		}
 		c.awaitResponse(read)
