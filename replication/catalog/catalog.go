@@ -43,7 +43,7 @@ var (
 	ErrMalformed = errors.New("malformed entry")
 
 	errNoTable = fmt.Errorf(
-		"%w: it has no partition table, so the storage library or an older server has written it", ErrMalformed)
+		"%w: it has no partition table, so the storage library has written it", ErrMalformed)
 )
 
 // table is one component of the cluster's metadata, such as the topics or the producers. It owns its state, the log
