@@ -17,7 +17,9 @@ part_lint() {
     step in_release_module vet .
     step in_release_module run $staticcheck .
     step go test -count=1 ./tools/docs ./tools/layers
+    step tests/compatibility/interfaces/compare.sh
     step shell_scripts
+    step go run github.com/rhysd/actionlint/cmd/actionlint@v1.7.12
     step build_files_are_current
     step each_target_is_in_one_group
 }
@@ -30,7 +32,7 @@ part_tests() {
 }
 
 part_seeds() {
-    step go run ./tools/sim --seed "$ZUE_FIRST_SEED" --seeds 150
+    step go run -tags level2 ./tools/sim --seed "$ZUE_FIRST_SEED" --seeds 150
 }
 
 # Prints the files that match the patterns, including new ones that git does not track yet.
