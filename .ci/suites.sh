@@ -83,7 +83,7 @@ suite_packaging() {
 }
 
 packaging_tests() {
-    TEST_DIST=$PWD/dist tagged_tests packaging
+    TEST_DIST=$PWD/dist tagged_root_tests packaging
 }
 
 # With -trimpath, this reuses the packages that tools/release has compiled.

@@ -110,7 +110,7 @@ func cloneWorkTree(t *testing.T, umask string) shell {
 		git init --quiet
 		git config user.name Maintainer
 		git config user.email maintainer@zue.example
-		git fetch --quiet --no-tags --depth 1 "$source" HEAD
+		git fetch --quiet --no-tags --depth 1 --upload-pack "git -c safe.directory='*' upload-pack" "$source" HEAD
 		git reset --quiet FETCH_HEAD
 		git -C "$source" ls-files -z --cached --others --exclude-standard |
 			tar -c -C "$source" --null --files-from - --ignore-failed-read |
@@ -131,4 +131,6 @@ func builtFrom(t *testing.T) (label, commit string) {
 	return version + "-dev", commit
 }
 
-func onReleaseCommit(t *testing.T) bool { return !strings.Contains(read(t, root, "go.mod"), "\nreplace") }
+func onReleaseCommit(t *testing.T) bool {
+	return !strings.Contains(read(t, root, "go.mod"), "\nreplace")
+}
