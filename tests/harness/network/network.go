@@ -89,10 +89,20 @@ func (n Network) Isolate(id int) {
 	n.OneWay(id, false)
 }
 
+// CutIncoming blocks all connections to a node's proxy, including those of clients. It is the only partition that works
+// with TLS, which hides from the proxy who has opened a connection.
+func (n Network) CutIncoming(id int) {
+	n.OneWay(id, false)
+	n.proxies[id].clients.setCut(true)
+}
+
 // Heal restores all links.
 func (n Network) Heal() {
 	for _, k := range n.links {
 		k.setCut(false)
+	}
+	for _, p := range n.proxies {
+		p.clients.setCut(false)
 	}
 }
 
@@ -102,7 +112,7 @@ type proxy struct {
 	listener net.Listener
 	target   string
 	links    map[int]*link // by the number of the node that connects
-	clients  *link         // is never cut
+	clients  *link         // the connections that are not known to come from a node
 	tasks    sync.WaitGroup
 }
 
