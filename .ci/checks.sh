@@ -3,7 +3,7 @@
 
 packages=(./... ./net/... ./replication/... ./storage/...)
 # The build tags of test files that belong to a slow suite.
-suite_tags=console,faults,packaging
+suite_tags=console,faults,packaging,upgrade
 
 part_lint() {
     step formatted

@@ -38,6 +38,11 @@ suite_faults() {
     step tagged_tests level2
 }
 
+# It builds earlier releases, so the clone must not be shallow.
+suite_upgrade() {
+    step tagged_tests upgrade
+}
+
 # tests/kafka is a module of its own, because no other code needs its dependencies.
 in_kafka_module() { GOWORK=off go -C tests/kafka "$@"; }
 
