@@ -154,3 +154,22 @@ func TestLateReadIndexCounts(t *testing.T) {
 	require.NoError(t, follower.core.Step(responses[0]))
 	require.Len(t, follower.core.Ready().ReadIndexRequests, 1)
 }
+
+// A new leader ignores read index requests until it has committed an entry. A follower repeats such a request soon
+// after that commit. If it waited for an election timeout, it would hold up the responses to later appends on the same
+// connection for so long that a client of the former leader would give them up.
+func TestReadIndexBeforeFirstCommitOfLeader(t *testing.T) {
+	s := startThree(t)
+	former := s.nodes[0]
+	s.intercept = func(m *core.Message) bool { return m.Raft.GetType() == pb.MsgAppResp }
+	_, err := former.core.Transfer(2)
+	require.NoError(t, err)
+	s.tick(nil, 1)
+	require.EqualValues(t, 2, former.core.Status().Leader.Node())
+	former.core.ReadIndex(&core.ReadIndex{})
+	s.settle()
+	s.intercept = nil
+	s.out.Reset()
+	s.tick(nil, 4)
+	require.Contains(t, s.out.String(), "1: read-index: end 0, <nil>")
+}

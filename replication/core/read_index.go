@@ -29,6 +29,7 @@ type ReadIndex struct {
 	startTick   uint64   // tick at which the core received the request
 	requestTick uint64   // tick of the last request to raft
 	term        uint64   // of that request; 0: none
+	tooEarly    bool     // the leader may have ignored that request, because it had not committed an entry yet
 }
 
 // answered reports whether the leader has responded to the request with its commit index.
@@ -133,6 +134,7 @@ func (c *Core) requestReadIndex(req *ReadIndex) {
 	}
 	req.requestTick = c.ticks
 	req.term = c.term
+	req.tooEarly = !c.seesCommitOfTerm()
 	c.rawNode.ReadIndex(req.id[:])
 }
 
@@ -147,10 +149,11 @@ func (c *Core) mayServeReadIndex() bool {
 	if planted.Bug("read index before commit") { // a deliberate bug, only in test builds
 		return true
 	}
-	if c.role != raft.StateLeader {
-		return true
-	}
-	// Check that the last committed entry is from this term.
+	return c.role != raft.StateLeader || c.seesCommitOfTerm()
+}
+
+// seesCommitOfTerm reports whether the last committed entry on this node is from the current term.
+func (c *Core) seesCommitOfTerm() bool {
 	p, err := c.tail.positionAfter(c.visibleIndex)
 	return err == nil && p.Term == c.term
 }
@@ -214,9 +217,14 @@ func (c *Core) confirmRefusal(r *refusal) {
 func (c *Core) tickReadIndexRequests() {
 	late := func(req *ReadIndex) bool { return c.ticks-req.startTick >= uint64(c.cfg.TimeoutTicks) }
 	c.readIndexRequests.completeIf(late, 0, ErrNoLeader)
+	if len(c.readIndexRequests.waiting) == 0 || c.rawNode == nil {
+		return
+	}
+	leaderHasCommitted := c.seesCommitOfTerm()
 	for _, req := range slices.Clone(c.readIndexRequests.waiting) { // raft may respond at once, and change the slice
 		mayBeLost := req.term != c.term || c.ticks-req.requestTick >= uint64(c.cfg.ElectionTicks)
-		if !req.answered() && mayBeLost {
+		mayBeServedNow := req.tooEarly && leaderHasCommitted
+		if !req.answered() && (mayBeLost || mayBeServedNow) {
 			c.requestReadIndex(req)
 		}
 	}
