@@ -13,7 +13,9 @@ part_lint() {
     step go vet -tags level2,planted ./replication/... ./server/sim
     step go run honnef.co/go/tools/cmd/staticcheck@v0.8.2 -tags $suite_tags "${packages[@]}"
     step go test -count=1 ./tools/docs ./tools/layers
+    step tests/compatibility/interfaces/compare.sh
     step shell_scripts
+    step go run github.com/rhysd/actionlint/cmd/actionlint@v1.7.12
     step copyright_is_current
     step build_files_are_current
     step each_target_is_in_one_group
@@ -27,7 +29,7 @@ part_tests() {
 }
 
 part_seeds() {
-    step go run ./tools/sim --seed "$ZUE_FIRST_SEED" --seeds 150
+    step go run -tags level2 ./tools/sim --seed "$ZUE_FIRST_SEED" --seeds 150
 }
 
 # Prints the files that match the patterns, including new ones that git does not track yet.

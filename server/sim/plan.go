@@ -50,6 +50,7 @@ type workloads struct {
 	imports      bool
 	backup       bool // continuous backup to a bucket
 	tiering      bool // has no effect without backup
+	upgrades     bool // the nodes get other versions, and the operator raises the format level
 }
 
 // groupKind selects which kind of consumer or share groups a run exercises.
@@ -140,6 +141,7 @@ func (w *world) drawPlan() plan {
 func (p *plan) removeFaults() {
 	p.steady = true
 	p.faults = faults{}
+	p.upgrades = false
 	p.bucket.killOneIn = 0
 	p.bucket.mistakePlan = mistakePlan{}
 }
@@ -193,6 +195,7 @@ func (w *world) drawWorkloads() workloads {
 		backup:       seed%3 == 0,
 		tiering:      r.IntN(4) > 0,
 		imports:      r.IntN(4) == 0,
+		upgrades:     r.IntN(2) == 0,
 	}
 }
 
