@@ -26,6 +26,9 @@ type State struct {
 	MayBeOutdated bool
 	// Damaged says that records are known to be lost. Only [Source.State] sets it.
 	Damaged bool
+	// Level is the highest format level that the entries after the restore point declare, or 0. The values may need that
+	// level, which this program may not know. Only [Source.NewestState] sets it.
+	Level catalog.Level
 }
 
 // stateBuilder applies a partition's records to a state. The entries may come in any order, and more than once.
@@ -33,6 +36,7 @@ type stateBuilder struct {
 	partition uint32
 	values    map[string][]byte
 	offsets   map[string]uint64 // of the last record of each key
+	level     catalog.Level     // the highest that an entry has declared
 	err       error
 }
 
@@ -40,7 +44,16 @@ func newStateBuilder(partition uint32) *stateBuilder {
 	return &stateBuilder{partition: partition, values: map[string][]byte{}, offsets: map[string]uint64{}}
 }
 
+// levelOf returns the format level that an entry declares, or 0.
+func levelOf(e *storage.Entry) catalog.Level {
+	if e.Kind != storage.KindControl {
+		return 0
+	}
+	return catalog.LevelIn(e.Body)
+}
+
 func (b *stateBuilder) visit(e *storage.Entry) {
+	b.level = max(b.level, levelOf(e))
 	err := visitRecords(e, b.partition, func(r *batch.Record) {
 		key := string(r.Key)
 		if r.Offset < b.offsets[key] {
@@ -149,13 +162,15 @@ func (s *Source) NewestState(
 		// The topic may have been created after the restore point. Finding its partition needs a pass of its own: once
 		// the cleaner has removed the entry that created the topic, its records can come before any entry with its
 		// name.
+		var level catalog.Level
 		complete, err := s.visitLater(ctx, contents, func(e *storage.Entry) {
+			level = max(level, levelOf(e))
 			if e.Kind == storage.KindControl && !exists {
 				partition, exists = catalog.FirstPartitionIn(e.Body, topic)
 			}
 		})
 		if err != nil || !exists {
-			return State{MayBeOutdated: !complete}, err
+			return State{MayBeOutdated: !complete, Level: level}, err
 		}
 	}
 	b := newStateBuilder(partition)
@@ -168,10 +183,13 @@ func (s *Source) NewestState(
 			b = whole
 		}
 	}
-	if err := cmp.Or(err, b.err); err != nil {
+	if b.level <= catalog.MaxLevel { // the batches of a later level need not be readable
+		err = cmp.Or(err, b.err)
+	}
+	if err != nil {
 		return State{}, fmt.Errorf("find the newest records of %s: %w", topic, err)
 	}
-	return State{Exists: true, Values: b.values, MayBeOutdated: restored.MayBeOutdated || !complete}, nil
+	return State{Exists: true, Values: b.values, MayBeOutdated: restored.MayBeOutdated || !complete, Level: b.level}, nil
 }
 
 // visitLater visits the entries after the restore point s.End, from the backup repository if contents is not nil, and

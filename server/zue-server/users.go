@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/rebuild"
 	"github.com/zue-log/zue/server"
 	"github.com/zue-log/zue/server/internal/auth"
@@ -58,6 +59,19 @@ func (r *rebuilder) restoreUsers(ctx context.Context, src *rebuild.Source, conte
 	if err != nil {
 		return err
 	}
+	laterAreUnreadable := newest.Level.Check(catalog.MaxLevel)
+	switch {
+	case laterAreUnreadable != nil && r.users == newestUsers:
+		// A later version may restrict a user with a field that this one would ignore.
+		return fmt.Errorf("after the restored point, the backup has %w, or add --users %s, "+
+			"which undoes all later changes of users", laterAreUnreadable, restoredUsers)
+	case laterAreUnreadable != nil:
+		r.warn("this version cannot read the changes of users after the restored point, so it cannot list them: " +
+			"whatever they revoked is valid again")
+		newest.Values = restored.Values
+	case r.users == newestUsers:
+		src.Level = max(src.Level, newest.Level) // so that an older version does not misread these users
+	}
 	if newest.MayBeOutdated {
 		r.warn("a part of the backup after the restored point is missing or damaged, " +
 			"and may have had later changes of users")
@@ -86,7 +100,10 @@ func (r *rebuilder) restoreUsers(ctx context.Context, src *rebuild.Source, conte
 	if !keptTable.Intact() {
 		r.warn("some changes to users are lost: check them with zue-client user list and zue-client role list")
 	}
-	r.reportUsers(after.ChangesSince(before))
+	r.result.Users = &usersReport{Kept: r.users, Changes: after.ChangesSince(before)}
+	if laterAreUnreadable == nil {
+		r.printUserChanges(r.result.Users.Changes)
+	}
 	r.auditRebuild(src, "cluster restored")
 	if len(keptTable.List()) == 0 {
 		fmt.Fprintln(r.out, noUsersAdvice)
@@ -95,10 +112,9 @@ func (r *rebuilder) restoreUsers(ctx context.Context, src *rebuild.Source, conte
 	return err
 }
 
-// reportUsers prints the changes that were made to users after the restored point, and whether the new cluster keeps
-// them.
-func (r *rebuilder) reportUsers(changes []string) {
-	r.result.Users = &usersReport{Kept: r.users, Changes: changes}
+// printUserChanges prints the changes that were made to users after the restored point, and whether the new cluster
+// keeps them.
+func (r *rebuilder) printUserChanges(changes []string) {
 	switch {
 	case len(changes) == 0:
 		fmt.Fprintln(r.out, "The backup has no changes of users after the restored point.")

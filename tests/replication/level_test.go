@@ -78,6 +78,7 @@ func TestFormatLevel(t *testing.T) {
 	newer := level2Server(t)
 	t.Run("cluster", func(t *testing.T) { testLevelOfCluster(t, newer) })
 	t.Run("new cluster", func(t *testing.T) { testLevelOfNewCluster(t, newer) })
+	t.Run("restore to before the raise", func(t *testing.T) { testRestoreBeforeRaise(t, newer) })
 	t.Run("single server", func(t *testing.T) { testLevelOfSingleServer(t, newer) })
 }
 
@@ -147,6 +148,51 @@ func testLevelOfNewCluster(t *testing.T, newer string) {
 	}
 	c.waitHealthy()
 	require.Zero(t, c.nodes[0].ask("topic", "create", "a:b").Code)
+}
+
+// A restore keeps the newest users of a repository, even if its records are older. An old program could misread those
+// users, and for example ignore a restriction that the new level has added.
+func testRestoreBeforeRaise(t *testing.T, newer string) {
+	c := &cluster{t: t}
+	n := c.add(nil)
+	repository := filepath.Join(t.TempDir(), "backups")
+	n.Start()
+	c.waitHealthy()
+	_, err := n.client().Append(t.Context(), nil, []byte("v"))
+	require.NoError(t, err)
+	require.Zero(t, run(t, "backup", "--nodes", n.Address(), repository).Code)
+	beforeRaise, err := filepath.Glob(filepath.Join(repository, "base", "*"))
+	require.NoError(t, err)
+	n.Stop()
+
+	n.install(newer)
+	n.Start()
+	c.waitHealthy()
+	require.NoError(t, n.client().RaiseLevel(t.Context(), 2))
+	require.Zero(t, run(t, "backup", "--nodes", n.Address(), repository).Code)
+	n.Stop()
+
+	restore := func(program string, flags ...string) (string, error) {
+		n.Wipe()
+		out, err := exec.Command(program, append([]string{"restore", beforeRaise[0], n.Dir}, flags...)...).CombinedOutput()
+		return string(out), err
+	}
+	out, err := restore(harness.Server)
+	require.Error(t, err, out)
+	require.Contains(t, out, tooOld+", or add --users restored")
+
+	out, err = restore(newer)
+	require.NoError(t, err, out)
+	n.install(harness.Server)
+	n.requireTooOld()
+
+	for _, program := range []string{harness.Server, newer} {
+		out, err = restore(program, "--users", "restored")
+		require.NoError(t, err, out)
+		n.Start() // the old program
+		c.waitHealthy()
+		n.Stop()
+	}
 }
 
 func testLevelOfSingleServer(t *testing.T, newer string) {
