@@ -428,7 +428,7 @@ func (t *Table) Explain(r Authorizer, host netip.Addr, q api.AccessQuery) (d api
 	if err != nil {
 		return d, err
 	}
-	if resource.Prefixed || q.Permission == api.PermissionAdmin {
+	if resource.Prefixed || q.Permission == api.PermissionAdmin || !q.Permission.Valid() {
 		return d, errcode.New(errcode.InvalidUser,
 			"%s on %.100q: ask for a single operation, such as delete, on a single resource", q.Permission, q.Resource)
 	}

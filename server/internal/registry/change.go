@@ -342,7 +342,10 @@ func (s *State) checkSettings(in api.SchemaSettingsChange) error {
 	beginsImport := in.Mode == api.ModeImport && s.Settings(in.Subject).Effective.Mode != api.ModeImport
 	changesOnlyMode := in.Compatibility == "" && in.Normalize == nil &&
 		!slices.ContainsFunc(in.Unset, func(name string) bool { return name != "mode" })
+	isUnknown := func(name string) bool { return name != "compatibility" && name != "normalize" && name != "mode" }
 	switch {
+	case slices.ContainsFunc(in.Unset, isUnknown): // a newer follower has forwarded the change
+		return errcode.New(errcode.InvalidRequest, "the leader cannot unset %q: upgrade all nodes", in.Unset)
 	case in.Compatibility != "" && !knownLevel:
 		return ErrInvalidLevel
 	case in.Mode != "" && !slices.Contains(modes, in.Mode):

@@ -361,3 +361,10 @@ func FuzzRecord(f *testing.F) {
 		}
 	})
 }
+
+// A newer follower may forward a setting that this leader does not know. The leader must not report success for it.
+func TestUnknownSettingIsRefused(t *testing.T) {
+	f := newFixture(t)
+	_, err := f.Alter(api.SchemaSettingsChange{Unset: []string{"mode", "later"}}, f.by)
+	require.ErrorContains(t, err, "upgrade all nodes")
+}
