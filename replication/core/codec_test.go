@@ -185,7 +185,8 @@ func TestMessageFields(t *testing.T) {
 		}
 		return n
 	}
-	require.Equal(t, 18, count(reflect.TypeFor[Message]()))
+	require.Equal(t, 15, count(reflect.TypeFor[Message]()))
+	require.Equal(t, 4, count(reflect.TypeFor[introduction]()))
 	require.Equal(t, 6, count(reflect.TypeFor[watermark.Source]()))
 	require.Equal(t, 10, count(reflect.TypeFor[Report]()))
 	require.Equal(t, 2, count(reflect.TypeFor[CleanerReport]()))
@@ -290,7 +291,10 @@ func someMessage(rng *rand.Rand) *Message {
 		m.Raft = someRaft(rng)
 	case KindHello, KindWelcome:
 		m.Phase, m.Nonce, m.InitialVoters, m.list = byte(rng.Uint32()), random(rng), someIDs[PeerID](rng), someList(rng)
-	case KindPromise, KindPromised:
+		m.Level = catalog.Level(1 + rng.IntN(255))
+	case KindPromise:
+		m.Level, m.InitialVoters = catalog.Level(1+rng.IntN(255)), someIDs[PeerID](rng)
+	case KindPromised:
 		m.InitialVoters = someIDs[PeerID](rng)
 	case KindReport:
 		m.Report = Report{random(rng), random(rng), random(rng), random(rng), int64(random(rng)),
