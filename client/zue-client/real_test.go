@@ -163,9 +163,14 @@ func TestStatusCommand(t *testing.T) {
 	require.Regexp(t, `(?m)^records +2; first offset 0, next offset 2$`, got.stdout)
 	require.Regexp(t, `(?m)^sync +never: an acknowledged record survives a crash of the server`, got.stdout)
 	got = runCommand(t.Context(), nil, "status", "--nodes", "127.0.0.1:"+port, "--json")
-	var members map[string]any
-	require.NoError(t, json.Unmarshal([]byte(got.stdout), &members))
-	require.EqualValues(t, 2, members["end_offset"])
+	var printed struct { // as for a cluster
+		Leader int
+		Nodes  []struct{ Status map[string]any }
+	}
+	require.NoError(t, json.Unmarshal([]byte(got.stdout), &printed))
+	require.Equal(t, 1, printed.Leader)
+	require.Len(t, printed.Nodes, 1)
+	require.EqualValues(t, 2, printed.Nodes[0].Status["end_offset"])
 	require.Equal(t, exitUsage, runCommand(t.Context(), nil, "status", "127.0.0.1").code)
 }
 

@@ -79,7 +79,7 @@ var errMayNotMonitor = errors.New("this user cannot see the cluster's health: th
 // restrictedText formats the status that a user gets who may not monitor the cluster.
 func (a *app) restrictedText(st client.Status) []byte {
 	if a.JSON {
-		return append(st.JSON, '\n')
+		return jsonOfOne(st)
 	}
 	var t cli.Table
 	t.Add("server\t%s", cli.Printable(st.Address))
@@ -95,7 +95,7 @@ func (a *app) restrictedText(st client.Status) []byte {
 // statusText formats the status of a single server as a table, or as JSON with --json.
 func (a *app) statusText(st client.Status) []byte {
 	if a.JSON {
-		return append(st.JSON, '\n')
+		return jsonOfOne(st)
 	}
 	var t cli.Table
 	t.Add("server\t%s", cli.Printable(st.Address))
@@ -272,6 +272,18 @@ func (poll *statusPoll) replicaColumns(node uint16) (lag, inSync, contact string
 		lag = strconv.FormatUint(*r.Lag, 10)
 	}
 	return lag, cli.YesOrNo(r.InSync), units.Duration(time.Duration(r.LastContactMillis)*time.Millisecond) + " ago"
+}
+
+// jsonOfOne returns the output of "status --json" if only one node was asked. It has the same shape as that of a whole
+// cluster, so that a script keeps working when a single server grows.
+func jsonOfOne(st client.Status) []byte {
+	node := health.Node{Address: st.Address}
+	if st.Cluster != nil {
+		node.ID = st.Cluster.Node
+	}
+	setStatus(&node, &st)
+	poll := statusPoll{health.NewCluster([]health.Node{node})}
+	return poll.json(st.Warnings)
 }
 
 // json returns the output of "status --json": the leader's id, the warnings, and each node's status or error.

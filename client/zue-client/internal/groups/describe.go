@@ -55,7 +55,7 @@ func (a *app) describeGroup(ctx context.Context, c *client.Client, args []string
 	}
 	return a.Print(d.text.String(), struct {
 		api.Group
-		Settings client.Settings `json:"settings,omitempty"`
+		Settings client.Settings `json:"settings"`
 	}{g, settings})
 }
 

@@ -150,36 +150,24 @@ func (a *app) tokenListCommand() *cobra.Command {
 
 func (a *app) printTokens(users []api.User) error {
 	type row struct {
-		ID      string   `json:"id"`
-		User    string   `json:"user"`
-		Label   string   `json:"label,omitempty"`
-		Created string   `json:"created"`
-		Expires string   `json:"expires,omitempty"`
-		Expired bool     `json:"expired"`
-		Roles   []string `json:"roles,omitempty"`
+		api.Token
+		User    string `json:"user"`
+		Expired bool   `json:"expired"`
 	}
 	var t cli.Table
 	rows, now := []row{}, time.Now()
 	t.Add("id\tuser\tcreated\texpires\tlabel\troles")
 	for _, u := range users {
 		for _, token := range u.Tokens {
-			r := row{
-				ID:      token.ID,
-				User:    u.Name,
-				Label:   token.Label,
-				Created: tokenTime(&token.Created),
-				Expires: tokenTime(token.Expires),
-				Expired: token.Expired(now),
-				Roles:   token.Roles,
-			}
-			expires := cmp.Or(r.Expires, "never")
+			r := row{Token: token, User: u.Name, Expired: token.Expired(now)}
+			expires := cmp.Or(tokenTime(token.Expires), "never")
 			if r.Expired {
 				expires += " (expired)"
 			}
 			rows = append(rows, r)
 			t.Add("%s\t%s\t%s\t%s\t%s\t%s",
-				cli.Printable(r.ID), cli.Printable(r.User), r.Created, expires, cli.Printable(cmp.Or(r.Label, "-")),
-				listOrDash(r.Roles))
+				cli.Printable(r.ID), cli.Printable(r.User), tokenTime(&token.Created), expires,
+				cli.Printable(cmp.Or(r.Label, "-")), listOrDash(r.Roles))
 		}
 	}
 	return a.PrintList(t.String(), cli.Items(rows))

@@ -85,8 +85,7 @@ func parseView(out string, err error) (*view, error) {
 		return nil, err
 	}
 	var printed struct {
-		api.Status // a single server prints only its own status
-		Nodes      []struct {
+		Nodes []struct {
 			Node   uint16
 			Status *api.Status // nil if the node does not respond
 			Error  string
@@ -96,9 +95,6 @@ func parseView(out string, err error) (*view, error) {
 		return nil, fmt.Errorf("read the output of zue-client status: %w", err)
 	}
 	var nodes []health.Node
-	if printed.Cluster != nil {
-		nodes = append(nodes, health.Node{ID: printed.Cluster.Node, Status: &printed.Status})
-	}
 	for _, n := range printed.Nodes {
 		node := health.Node{ID: n.Node, Status: n.Status}
 		if n.Status == nil {
