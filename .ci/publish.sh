@@ -9,20 +9,32 @@ set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 # shellcheck source=/dev/null
 . tools/packaging/project.env
+
+fail() {
+    echo "$1" >&2
+    exit 1
+}
+
+usage='usage: .ci/publish.sh tags|image|chart|page vVERSION'
+[[ $# = 2 && $2 = v* ]] || fail "$usage"
 step=$1 tag=$2
 version=${tag#v}
 
 library_tags=$(tools/release tags) # fails unless this is an unmodified release commit
-if ! grep -qxF "const Version = \"$version\"" server/version.go; then
-    echo "tag $tag: server/version.go has another version, so delete the tag before anyone fetches it" >&2
-    exit 1
-fi
+grep -qxF "const Version = \"$version\"" server/version.go ||
+    fail "tag $tag: server/version.go has another version, so have an administrator delete the tag before anyone fetches it"
 
 case $step in
 tags)
+    # A release commit that was amended would have stale checksums of the libraries in its go.sum.
+    git grep -qF "$version $(git rev-parse HEAD)" origin/main -- tests/compatibility/releases.txt ||
+        fail "tag $tag: tests/compatibility/releases.txt on main does not name this commit as release $version"
     for library in $library_tags; do
-        # A library that has not changed keeps its version, and the tag from an earlier release.
-        git rev-parse --quiet --verify "refs/tags/$library" >/dev/null || git push origin "HEAD:refs/tags/$library"
+        if ! git rev-parse --quiet --verify "refs/tags/$library" >/dev/null; then
+            git push origin "HEAD:refs/tags/$library"
+        elif ! git diff --quiet "refs/tags/$library" HEAD -- "${library%/*}"; then
+            fail "the tag $library exists with other files: only an unchanged library may keep its version"
+        fi
     done
     ;;
 image)
@@ -43,7 +55,6 @@ page)
     gh release edit "$tag" --repo "$REPOSITORY" --draft=false
     ;;
 *)
-    echo "usage: .ci/publish.sh tags|image|chart|page TAG" >&2
-    exit 2
+    fail "$usage"
     ;;
 esac

@@ -56,5 +56,6 @@ jobs:
           subject-name: ${{ steps.image.outputs.name }}
           subject-digest: ${{ steps.image.outputs.digest }}
           push-to-registry: true
+          create-storage-record: false
       - run: .ci/publish.sh chart "$GITHUB_REF_NAME"
       - run: .ci/publish.sh page "$GITHUB_REF_NAME"
