@@ -184,8 +184,9 @@ func readTenants(ctx context.Context, cl *client.Client) (map[string]string, err
 		return nil, err
 	}
 	for _, subject := range subjects.Subjects {
-		latest := api.VersionQuery{Subject: subject.Name, Deleted: true}
-		schema, err := client.Call(ctx, cl, api.GetSchemaVersion, latest)
+		// A fault can leave a subject soft-deleted, and then its only version can be found only by its number.
+		only := api.VersionQuery{Subject: subject.Name, Version: 1, Deleted: true}
+		schema, err := client.Call(ctx, cl, api.GetSchemaVersion, only)
 		if err != nil {
 			return nil, err
 		}
