@@ -22,7 +22,7 @@ version=${tag#v}
 
 library_tags=$(tools/release tags) # fails unless this is an unmodified release commit
 grep -qxF "const Version = \"$version\"" server/version.go ||
-    fail "tag $tag: server/version.go has another version, so have an administrator delete the tag before anyone fetches it"
+    fail "tag $tag: server/version.go has another version, so have the tag deleted before anyone fetches it"
 
 case $step in
 tags)
