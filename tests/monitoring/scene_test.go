@@ -75,9 +75,15 @@ func newScene(t *testing.T, nodes int, lines string) *scene {
 
 // start starts a node in the test's process.
 func (s *scene) start(n *node) {
-	l, err := net.Listen("tcp", n.Address())
-	require.NoError(s.t, err)
-	n.options.Listener = l.(server.Listener)
+	// A parallel test may be starting a program, whose process holds the node's closed listener until its exec.
+	harness.Eventually(s.t, "the port of the node", func() error {
+		l, err := net.Listen("tcp", n.Address())
+		if err == nil {
+			n.options.Listener = l.(server.Listener)
+		}
+		return err
+	})
+	var err error
 	n.member, err = server.StartMember(n.options)
 	require.NoError(s.t, err)
 	s.t.Cleanup(n.stop)
