@@ -41,7 +41,7 @@ var plantedBugs = []plantedBug{
 	{name: "end not recovered", profile: "disaster", violation: `node \d is missing`},
 
 	// Format levels.
-	{name: "initial level not written", profile: "upgrades", violation: "serves clients at level 1"},
+	{name: "initial level not written", profile: "elections", violation: "serves clients at level 1"},
 	{name: "old member ignored", profile: "upgrades", violation: "has never supported"},
 	{name: "level not saved first", profile: "upgrades", violation: "before it has saved that level"},
 
