@@ -150,7 +150,7 @@ func TestInvalidChanges(t *testing.T) {
 			Name:        "root",
 			Credentials: []scram.Credential{{Mechanism: scram.SHA256, Iterations: scram.Iterations}},
 		},
-		acl("root", 0, "a"), acl("root", 200, "a"),
+		acl("root", 0, "a"), acl("root", api.PermissionClusterAction+1, "a"),
 		{Op: UserDeleteCredential, Name: "root", Mechanism: scram.SHA256},
 		acl("root", api.PermissionRead, "cluster:other"), acl("root", api.PermissionRead, "groups:a"),
 		acl("root", api.PermissionRead, "a\tb"), acl("root", api.PermissionRead, `"*"`),
