@@ -59,16 +59,19 @@ func (r *rebuilder) restoreUsers(ctx context.Context, src *rebuild.Source, conte
 	if err != nil {
 		return err
 	}
-	laterAreUnreadable := newest.Level.Check(catalog.MaxLevel)
+	before, err := auth.Parse(restored.Values)
+	if err != nil {
+		return err
+	}
+	after, laterAreUnreadable := parseNewestUsers(newest)
 	switch {
 	case laterAreUnreadable != nil && r.users == newestUsers:
-		// A later version may restrict a user with a field that this one would ignore.
 		return fmt.Errorf("after the restored point, the backup has %w, or add --users %s, "+
 			"which undoes all later changes of users", laterAreUnreadable, restoredUsers)
 	case laterAreUnreadable != nil:
 		r.warn("this version cannot read the changes of users after the restored point, so it cannot list them: " +
 			"whatever they revoked is valid again")
-		newest.Values = restored.Values
+		after = before
 	case r.users == newestUsers:
 		src.Level = max(src.Level, newest.Level) // so that an older version does not misread these users
 	}
@@ -80,14 +83,6 @@ func (r *rebuilder) restoreUsers(ctx context.Context, src *rebuild.Source, conte
 		return nil
 	}
 	requireAuthentication(src)
-	before, err := auth.Parse(restored.Values)
-	if err != nil {
-		return err
-	}
-	after, err := auth.Parse(newest.Values)
-	if err != nil {
-		return err
-	}
 	kept, keptTable := restored, before
 	if r.users == newestUsers {
 		kept, keptTable = newest, after
@@ -110,6 +105,20 @@ func (r *rebuilder) restoreUsers(ctx context.Context, src *rebuild.Source, conte
 	}
 	src.ExtraRecords.Records, err = auth.Replace(restored.Values, kept.Values)
 	return err
+}
+
+// parseNewestUsers parses the users from after the restored point. It fails if a newer version has written them,
+// because this version could miss a restriction of a user. The format level is not enough to tell, because the entry
+// that raised it may be in a damaged or missing part of the backup.
+func parseNewestUsers(newest rebuild.State) (*auth.Table, error) {
+	if err := newest.Level.Check(catalog.MaxLevel); err != nil {
+		return nil, err
+	}
+	table, err := auth.Parse(newest.Values)
+	if err != nil {
+		return nil, fmt.Errorf("users that this program cannot read (%w): %w", err, catalog.ErrNewerFormat)
+	}
+	return table, nil
 }
 
 // printUserChanges prints the changes that were made to users after the restored point, and whether the new cluster

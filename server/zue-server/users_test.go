@@ -2,6 +2,9 @@ package main
 
 import (
 	"bytes"
+	"crypto/sha256"
+	"crypto/subtle"
+	"encoding/json"
 	"fmt"
 	"io"
 	"net/http"
@@ -19,8 +22,10 @@ import (
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication"
+	"github.com/zue-log/zue/replication/rebuild"
 	"github.com/zue-log/zue/server"
 	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/batch"
 	"github.com/zue-log/zue/storage/bucket"
 	"github.com/zue-log/zue/tests/harness"
 	"github.com/zue-log/zue/tests/harness/member"
@@ -235,6 +240,56 @@ func TestRestoreKeepsNewestUsers(t *testing.T) {
 	dir = t.TempDir()
 	succeeds(t, "restore", archive, dir)
 	require.False(t, startIn(t, dir, "").accepts("", ""), "a backup of such a cluster needs authentication, too")
+}
+
+// Damage can hide the entry that raised the format level, so the level alone does not show that users are too new.
+func TestRestoreRefusesUsersOfNewerVersion(t *testing.T) {
+	dir := t.TempDir()
+	s := startIn(t, dir, "")
+	require.NoError(t, s.AddUser(t.Context(), "root", "old password"))
+	older := s.users()
+	s.stop()
+	dir, offset := withUserRecord(t, dir, "user\tnewer", `{"roles":["zue-admin"],"disabled":true}`)
+	beforeRecord := fmt.Sprint("--until=", offset)
+	for _, flags := range [][]string{nil, {"--accept-loss=users"}} {
+		text := fails(t, append([]string{"restore", dir, t.TempDir(), beforeRecord}, flags...)...)
+		require.Regexp(t, `"disabled".*install a newer program, or add --users restored`, text)
+	}
+	require.Contains(t, fails(t, "restore", dir, t.TempDir(), "--users=restored"), `"disabled"`)
+
+	restored := t.TempDir()
+	require.Contains(t, succeeds(t, "restore", dir, restored, beforeRecord, "--users=restored"), "cannot list them")
+	require.Equal(t, older, startIn(t, restored, "").users())
+}
+
+// withUserRecord returns a copy of a data directory whose table of users has a further record, and a matching digest.
+// It also returns the global offset of that record.
+func withUserRecord(t *testing.T, dir, key, value string) (string, uint64) {
+	src, err := rebuild.Open(t.Context(), dir, rebuild.Options{})
+	require.NoError(t, err)
+	defer src.Close()
+	state, err := src.State(t.Context(), wire.UsersTopic)
+	require.NoError(t, err)
+	var header struct {
+		Version      int
+		Seed, Digest []byte
+	}
+	require.NoError(t, json.Unmarshal(state.Values["header"], &header))
+	hash := sha256.Sum256([]byte(key + "\x00" + value))
+	subtle.XORBytes(header.Digest, header.Digest, hash[:])
+	sealed, err := json.Marshal(map[string]any{"version": header.Version, "seed": header.Seed, "digest": header.Digest})
+	require.NoError(t, err)
+	requireAuthentication(src)
+	// A restore cannot end at the start of a rebuilt log, so repeat the old header first.
+	src.ExtraRecords.Records = []batch.Record{{Key: []byte("header"), Value: state.Values["header"]}}
+	src.OtherRecords = []rebuild.TopicRecords{{Topic: src.ExtraRecords.Topic, Records: []batch.Record{
+		{Key: []byte(key), Value: []byte(value)},
+		{Key: []byte("header"), Value: sealed},
+	}}}
+	changed := t.TempDir()
+	_, err = src.Install(t.Context(), changed)
+	require.NoError(t, err)
+	return changed, src.End.Offset + 1
 }
 
 func TestSalvageOfUsers(t *testing.T) {

@@ -148,6 +148,17 @@ func TestGolden(t *testing.T) {
 	require.Equal(t, fmt.Sprintf("%s", golden), fmt.Sprintf("%s", compacted(nil, d.seal(d.written))))
 }
 
+// A field that this version does not know may be a restriction, such as the only network in which a token is valid.
+func TestUnknownFieldsOfUserAreRefused(t *testing.T) {
+	key := userKey("al")
+	for _, object := range []string{`{"credentials":`, `{"mechanism":`, `{"id":`} {
+		require.Contains(t, string(golden[key]), object)
+		value := strings.Replace(string(golden[key]), object, `{"network":"10.0.0.0/8",`+object[1:], 1)
+		_, err := Parse(map[string][]byte{key: []byte(value)})
+		require.ErrorIs(t, err, ErrFormat, value)
+	}
+}
+
 func TestAnyMissingRecordIsNoticed(t *testing.T) {
 	intact := func(values map[string][]byte) bool {
 		table, err := Parse(values)

@@ -168,7 +168,7 @@ func (d *draft) applyUser(name string, value []byte) (old []byte, err error) {
 		return previous.stored, nil
 	}
 	u := &User{Name: name, stored: bytes.Clone(value)}
-	if err := json.Unmarshal(value, u); err != nil {
+	if err := decodeUser(value, u); err != nil {
 		return nil, err
 	}
 	d.users[name] = u
@@ -176,6 +176,20 @@ func (d *draft) applyUser(name string, value []byte) (old []byte, err error) {
 		d.tokens[token.ID] = u
 	}
 	return previous.stored, cmp.Or(CheckUserName(name), checkCredentials(u.Credentials))
+}
+
+// decodeUser decodes the value of a user's record. It refuses unknown fields, because a later version may use them to
+// restrict the user. The format level normally keeps such records away, but damage can hide the entry that raised it.
+func decodeUser(value []byte, u *User) error {
+	decoder := json.NewDecoder(bytes.NewReader(value))
+	decoder.DisallowUnknownFields()
+	if err := decoder.Decode(u); err != nil {
+		return err
+	}
+	if decoder.InputOffset() != int64(len(value)) {
+		return errors.New("the value has bytes after its JSON object")
+	}
+	return nil
 }
 
 // applyACL applies the record of an ACL, and returns the record's previous value.
