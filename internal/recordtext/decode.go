@@ -29,8 +29,8 @@ func DecodeWithIntegers(text []byte, object any) error {
 	return describe(text, json.Unmarshal(text, object, json.RejectUnknownMembers(true), anyNotation))
 }
 
-// ParseResponse decodes a record in a response of the HTTP API. Unlike [ParseJSON], it ignores unknown members, which a
-// newer server may add.
+// ParseResponse decodes a record in a response of the HTTP API. Unlike [Encoding.ParseJSON], it ignores unknown
+// members, which a newer server may add.
 func ParseResponse(text []byte) (Record, error) {
 	var in Object
 	if err := describe(text, json.Unmarshal(text, &in)); err != nil {

@@ -50,7 +50,7 @@ func TestExportKeepsTheBytes(t *testing.T) {
 	} {
 		line := exported(d)
 		require.Contains(t, line, want)
-		r, err := ParseJSON([]byte(line), 0)
+		r, err := new(Encoding).ParseJSON([]byte(line), 0)
 		require.NoError(t, err)
 		require.Equal(t, []string{withSchema7, withSchema7}, []string{string(r.Key), string(r.Value)})
 	}

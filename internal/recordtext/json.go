@@ -178,12 +178,7 @@ type Object struct {
 }
 
 // ParseJSON parses a line such as {"key":"k","value":"v"} into a record, which shares no memory with the line. A record
-// without a timestamp gets nowMillis.
-func ParseJSON(line []byte, nowMillis int64) (Record, error) {
-	return new(Encoding).ParseJSON(line, nowMillis)
-}
-
-// ParseJSON is like the function [ParseJSON], but also encodes keys and values with their schemas.
+// without a timestamp gets nowMillis. Keys and values are encoded with their schemas, if they have any.
 func (e *Encoding) ParseJSON(line []byte, nowMillis int64) (r Record, err error) {
 	var in Object
 	err = Decode(line, &in)

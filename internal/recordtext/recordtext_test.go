@@ -23,7 +23,7 @@ func TestJSON(t *testing.T) {
 		string(AppendJSON(nil, &order, TextValues)))
 	require.Equal(t, `{"topic":"t","partition":0,"offset":0,"timestamp":null,"key":null,"value_base64":"/gA=","headers":[]}`+"\n",
 		string(AppendJSON(nil, &Record{Topic: "t", Record: batch.Record{Timestamp: -1, Value: []byte{0xfe, 0}}}, TextValues)))
-	got, err := ParseJSON([]byte(`{"value":"v"}`), 7)
+	got, err := new(Encoding).ParseJSON([]byte(`{"value":"v"}`), 7)
 	require.NoError(t, err)
 	require.Equal(t, Record{Partition: NoPartition, Record: batch.Record{Timestamp: 7, Value: []byte("v")}}, got)
 }
@@ -61,7 +61,7 @@ func TestInvalidJSON(t *testing.T) {
 		`{"value":"","headers":[{"value":"v"}]}`:    `header 1: missing: "key"`,
 		"{\"value\":\"\xff\"}":                      "is not UTF-8",
 	} {
-		_, err := ParseJSON([]byte(line), 0)
+		_, err := new(Encoding).ParseJSON([]byte(line), 0)
 		require.ErrorContains(t, err, want, line)
 	}
 }
@@ -93,7 +93,7 @@ func TestExactTimestamps(t *testing.T) {
 	for text, want := range map[string]int64{
 		`9007199254740993.0`: 9007199254740993, `1.5e3`: 1500, `"1970-01-01T01:00:00.005000\u002b01:00"`: 5,
 	} {
-		got, err := ParseJSON([]byte(`{"value":"","timestamp":`+text+`}`), 0)
+		got, err := new(Encoding).ParseJSON([]byte(`{"value":"","timestamp":`+text+`}`), 0)
 		require.NoError(t, err)
 		require.Equal(t, want, got.Timestamp)
 	}
@@ -122,11 +122,11 @@ func FuzzRoundTrip(f *testing.F) {
 			line := AppendJSON(nil, &want, format)
 			require.True(t, json.Valid(line), "%s", line)
 			require.Equal(t, len(line)-1, bytes.IndexAny(line, "\r\n"))
-			got, err := ParseJSON(line, 5)
+			got, err := new(Encoding).ParseJSON(line, 5)
 			require.NoError(t, err)
 			require.Equal(t, want, got)
 		}
-		_, _ = ParseJSON(value, 0) // these must not panic
+		_, _ = new(Encoding).ParseJSON(value, 0) // these must not panic
 		_, _ = ParseTemplate(string(value))
 	})
 }

@@ -14,6 +14,6 @@ func TestResponseOfALaterRelease(t *testing.T) {
 	require.Equal(t, "v", string(r.Value))
 	require.Len(t, r.Headers, 1)
 
-	_, err = ParseJSON(text, 0)
+	_, err = new(Encoding).ParseJSON(text, 0)
 	require.ErrorContains(t, err, "unknown member")
 }

@@ -41,26 +41,23 @@ func (a *app) describeGroup(ctx context.Context, c *client.Client, args []string
 			"assigned partitions and subscribed topics",
 			api.MaxGroupMembers, api.MaxGroupOffsets)
 	}
-	var d groupDescription
+	var text cli.Table
 	if g.Type == api.ShareGroup {
-		d.addQueues(&g)
+		addQueues(&text, &g)
 	} else {
-		d.addPartitions(&g)
+		addPartitions(&text, &g)
 	}
 	if g.Type == api.ConsumerGroup && len(g.Members) > 0 {
-		d.addConsumers(&g)
+		addConsumers(&text, &g)
 	}
 	if len(settings) > 0 {
-		d.text.Add("\nsettings: %s", cli.FormatSettings(settings))
+		text.Add("\nsettings: %s", cli.FormatSettings(settings))
 	}
-	return a.Print(d.text.String(), struct {
+	return a.Print(text.String(), struct {
 		api.Group
 		Settings client.Settings `json:"settings"`
 	}{g, settings})
 }
-
-// groupDescription collects the text of "group describe".
-type groupDescription struct{ text cli.Table }
 
 // groupPartition is a partition in the output of describe. If the group has committed no offset, Committed and End are
 // -1, and Lag is 0.
@@ -116,24 +113,24 @@ func partitionsOf(g *api.Group) []groupPartition {
 // hostOf returns the host of a member as Kafka's tools print it.
 func hostOf(m *api.GroupMember) string { return "/" + m.Host }
 
-func (d *groupDescription) addPartitions(g *api.Group) {
-	d.text.Add("%s has %s, and is in the state %s\n",
+func addPartitions(text *cli.Table, g *api.Group) {
+	text.Add("%s has %s, and is in the state %s\n",
 		cli.Printable(g.Name), units.Count(len(g.Members), "member"), g.State)
-	d.text.Add("topic\tpartition\tcommitted\tend\tlag\tmember")
+	text.Add("topic\tpartition\tcommitted\tend\tlag\tmember")
 	for _, p := range partitionsOf(g) {
 		offsets := "-\t-\t-"
 		if p.Committed >= 0 {
 			offsets = fmt.Sprintf("%d\t%d\t%d", p.Committed, p.End, p.Lag)
 		}
-		d.text.Add("%s\t%d\t%s\t%s",
+		text.Add("%s\t%d\t%s\t%s",
 			cli.Printable(p.Topic), p.Partition, offsets, cmp.Or(cli.Printable(p.Client+p.Host), "-"))
 	}
 }
 
 // addConsumers adds a table of the members of a KIP-848 group, with the number of partitions that each still has to
 // give up or receive. The table shows for which members a rebalance is waiting.
-func (d *groupDescription) addConsumers(g *api.Group) {
-	d.text.Add("\nconsumer protocol, assignor %s\nmember\tpartitions\tto give up\tto get\tsubscription",
+func addConsumers(text *cli.Table, g *api.Group) {
+	text.Add("\nconsumer protocol, assignor %s\nmember\tpartitions\tto give up\tto get\tsubscription",
 		cli.Printable(g.Protocol))
 	for _, m := range g.Members {
 		partitions := 0
@@ -148,7 +145,7 @@ func (d *groupDescription) addConsumers(g *api.Group) {
 		if s.Restarting {
 			name += " (restarting)"
 		}
-		d.text.Add("%s\t%d\t%d\t%d\t%s", name, partitions, s.Revoking, s.Missing, formatSubscription(s))
+		text.Add("%s\t%d\t%d\t%d\t%s", name, partitions, s.Revoking, s.Missing, formatSubscription(s))
 	}
 }
 
@@ -161,23 +158,23 @@ func formatSubscription(s *api.Subscription) string {
 }
 
 // addQueues adds the tables for a share group: the state of its work queue in each partition, and its members.
-func (d *groupDescription) addQueues(g *api.Group) {
-	d.text.Add("%s is a share group, has %s, and is in the state %s\n",
+func addQueues(text *cli.Table, g *api.Group) {
+	text.Add("%s is a share group, has %s, and is in the state %s\n",
 		cli.Printable(g.Name), units.Count(len(g.Members), "member"), g.State)
-	d.text.Add("topic\tpartition\toffset\tlag\tlocked\tdelayed\tdropped\tunwritten dead letters\toldest record")
+	text.Add("topic\tpartition\toffset\tlag\tlocked\tdelayed\tdropped\tunwritten dead letters\toldest record")
 	for _, o := range g.Offsets {
 		q, age := o.Queue, "-"
 		if q.Age != nil {
 			age = units.Duration(time.Duration(*q.Age) * time.Second)
 		}
-		d.text.Add("%s\t%d\t%d\t%d\t%d\t%d\t%d\t%d\t%s",
+		text.Add("%s\t%d\t%d\t%d\t%d\t%d\t%d\t%d\t%s",
 			cli.Printable(o.Topic), o.Partition, o.Offset, o.Lag, q.Locked, q.Delayed, q.Dropped, q.Dead, age)
 	}
 	if len(g.Members) == 0 {
 		return
 	}
-	d.text.Add("\nmember\tsubscription")
+	text.Add("\nmember\tsubscription")
 	for _, m := range g.Members {
-		d.text.Add("%s\t%s", cli.Printable(m.ClientID+hostOf(&m)), formatSubscription(m.Subscription))
+		text.Add("%s\t%s", cli.Printable(m.ClientID+hostOf(&m)), formatSubscription(m.Subscription))
 	}
 }
