@@ -2,6 +2,7 @@ package rebuild
 
 import (
 	"encoding/binary"
+	"errors"
 	"maps"
 	"path/filepath"
 	"slices"
@@ -10,6 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 	"github.com/zue-log/zue/storage/vfs"
@@ -69,4 +71,35 @@ func TestNewerFilesAreNoDamage(t *testing.T) {
 			require.True(t, maps.Equal(before, after), "%s: the files have changed", name)
 		}
 	}
+}
+
+// A newer log may have files that this program would not move, so it must leave an interrupted swap to the newer one.
+func TestResumeRefusesNewerLog(t *testing.T) {
+	buildNewer := func(disk vfs.FS, dir string) error {
+		log, err := storage.Open(dir, storage.Options{FS: disk, ManualCommit: true})
+		if err != nil {
+			return err
+		}
+		return errors.Join(log.SetState(storage.State{Data: []byte{byte(catalog.MaxLevel + 1)}}), log.Close())
+	}
+	refusals := 0
+	for n, interrupted := 0, true; interrupted; n++ {
+		disk, _, _ := example(t)
+		disk, interrupted = interrupt(t, disk, n, nil, func(disk vfs.FS) error {
+			return Swap(disk, "data", old, func(dir string) error { return buildNewer(disk, dir) })
+		})
+		names, err := disk.List("data")
+		require.NoError(t, err)
+		if findBuiltLogDir(names) == "" {
+			continue
+		}
+		disk.Inject(func(op vfs.Op, name string) error {
+			require.NotContains(t, []vfs.Op{vfs.OpRename, vfs.OpRemove}, op, "%s after %d operations", name, n)
+			return nil
+		})
+		_, err = Resume(disk, "data")
+		require.ErrorIs(t, err, catalog.ErrNewerFormat, "after %d operations", n)
+		refusals++
+	}
+	require.Greater(t, refusals, 5)
 }

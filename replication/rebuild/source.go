@@ -261,11 +261,8 @@ func (s *Source) visit(item inspect.Item) (err error) {
 	current := len(s.segments) - 1
 	switch item := item.(type) {
 	case *inspect.StateItem:
-		// One newer copy is enough, because a crash can interrupt a newer program between writing the two.
-		for _, copyErr := range item.Copies {
-			if errors.Is(copyErr, storage.ErrVersion) {
-				return newerFileError(item.Path, copyErr)
-			}
+		if err := checkStateVersion(item); err != nil {
+			return err
 		}
 		s.state = *item
 		s.state.Data = append([]byte(nil), item.Data...)
@@ -319,6 +316,17 @@ func (s *Source) visit(item inspect.Item) (err error) {
 	case *inspect.GapItem:
 		const damagedBytes = 0 // the entries are missing altogether
 		s.noteDamage(item.Corruption(), damagedBytes, item.DurableIndex.Index)
+	}
+	return nil
+}
+
+// checkStateVersion refuses a state file that has a newer version of the storage format. One newer copy is enough,
+// because a crash can interrupt a newer program between writing the two.
+func checkStateVersion(state *inspect.StateItem) error {
+	for _, copyErr := range state.Copies {
+		if errors.Is(copyErr, storage.ErrVersion) {
+			return newerFileError(state.Path, copyErr)
+		}
 	}
 	return nil
 }

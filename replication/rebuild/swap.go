@@ -1,6 +1,7 @@
 package rebuild
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -10,6 +11,9 @@ import (
 	"strings"
 	"time"
 
+	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/storage/inspect"
 	"github.com/zue-log/zue/storage/vfs"
 )
 
@@ -117,6 +121,9 @@ func prepare(fsys vfs.FS, buildDir string, build func(dir string) error) error {
 //   - If the new log is complete, Resume moves it into place, and returns true.
 //   - If it is incomplete and dir still has its former log, Resume deletes the new one.
 //   - If it is incomplete and dir has no other log, the error wraps [ErrInterrupted].
+//
+// If a newer program has written the complete new log or the former one, Resume changes nothing, and the error wraps
+// catalog.ErrNewerFormat.
 func Resume(fsys vfs.FS, dir string) (finished bool, err error) {
 	names, err := fsys.List(dir)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -135,8 +142,12 @@ func Resume(fsys vfs.FS, dir string) (finished bool, err error) {
 	if names, err = fsys.List(dir); err != nil {
 		return false, err
 	}
-	buildDir := filepath.Join(dir, buildingDir)
-	switch complete := findBuiltLogDir(names); {
+	buildDir, complete := filepath.Join(dir, buildingDir), findBuiltLogDir(names)
+	// The state file of the new log may already have moved.
+	if err := cmp.Or(refuseNewerLog(fsys, dir), refuseNewerLog(fsys, filepath.Join(dir, complete))); err != nil {
+		return false, err
+	}
+	switch {
 	case complete != "":
 		return true, finish(fsys, dir, complete)
 	case !slices.Contains(names, buildingDir): // another process has finished it
@@ -149,6 +160,20 @@ func Resume(fsys vfs.FS, dir string) (finished bool, err error) {
 		return false, err
 	}
 	return false, removeEmpty(fsys, buildDir)
+}
+
+// refuseNewerLog returns an error if the state file in dir shows that a newer program has written the log, which may
+// then have files that this program would not move. It accepts a state that is missing, damaged or unreadable, because
+// such damage is a reason to replace a log.
+func refuseNewerLog(fsys vfs.FS, dir string) error {
+	state, _ := inspect.ReadState(fsys, dir)
+	if err := checkStateVersion(&state); err != nil {
+		return err
+	}
+	if _, err := core.ReadFormer(state.Data); errors.Is(err, catalog.ErrNewerFormat) {
+		return fmt.Errorf("%s: %w", dir, err)
+	}
+	return nil
 }
 
 // findBuiltLogDir searches the listing of a data directory for a subdirectory in which [Swap] has left a fully built
