@@ -104,7 +104,7 @@ func TestManyObjects(t *testing.T) {
 	s.appendTiered()
 	many := s.await("zue_tier_kept_objects", 1, 1)
 	for series := range many {
-		if strings.HasPrefix(series, "zue_tier_kept_objects") {
+		if name, _, _ := strings.Cut(series, "{"); name == "zue_tier_kept_objects" {
 			many[series] *= 250_000
 		}
 	}
