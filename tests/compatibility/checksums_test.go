@@ -1,15 +1,16 @@
 package compatibility
 
 import (
-	"crypto/sha256"
-	"fmt"
-	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/zue-log/zue/tests/harness"
 )
 
 // checksumFile has the checksums of all files in testdata, in the format of sha256sum. It is outside the directories of
@@ -27,14 +28,10 @@ func TestFixturesAreUnchanged(t *testing.T) {
 // checksums returns a line of checksumFile for each file in dir.
 func checksums(t testing.TB, dir string) (sums []string) {
 	t.Helper()
-	require.NoError(t, filepath.WalkDir(dir, func(path string, entry fs.DirEntry, err error) error {
-		if err != nil || entry.IsDir() {
-			return err
-		}
-		data, err := os.ReadFile(path)
-		sums = append(sums, fmt.Sprintf("%x  %s", sha256.Sum256(data), path))
-		return err
-	}))
+	hashes := harness.HashFiles(t, dir)
+	for _, path := range slices.Sorted(maps.Keys(hashes)) {
+		sums = append(sums, hashes[path]+"  "+path)
+	}
 	return sums
 }
 

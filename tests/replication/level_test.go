@@ -5,7 +5,6 @@ package replication
 import (
 	"bytes"
 	"fmt"
-	"maps"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -56,21 +55,6 @@ func (n *node) requireTooOld() {
 	require.False(n.t, n.Cmd.ProcessState.Success())
 	require.Contains(n.t, n.Log.String()[before:], tooOld)
 	n.Process = nil
-}
-
-// filesIn returns the contents of all files in a directory by their names, and of directories next to it with longer
-// names.
-func filesIn(t *testing.T, dir string) map[string]string {
-	names, err := filepath.Glob(dir + "*/*")
-	require.NoError(t, err)
-	require.NotEmpty(t, names)
-	files := map[string]string{}
-	for _, name := range names {
-		b, err := os.ReadFile(name)
-		require.NoError(t, err)
-		files[name] = string(b)
-	}
-	return files
 }
 
 func TestFormatLevel(t *testing.T) {
@@ -125,9 +109,9 @@ func testLevelOfCluster(t *testing.T, newer string) {
 
 	last.Kill()
 	last.install(harness.Server)
-	before := filesIn(t, last.Dir)
+	before := harness.HashFiles(t, last.Dir)
 	last.requireTooOld()
-	require.True(t, maps.Equal(before, filesIn(t, last.Dir)), "the old program has changed the directory")
+	require.Equal(t, before, harness.HashFiles(t, last.Dir), "the old program has changed the directory")
 	last.Wipe()
 	last.requireTooOld()
 	last.install(newer)
@@ -218,9 +202,9 @@ func testLevelOfSingleServer(t *testing.T, newer string) {
 	require.Zero(t, run(t, "backup", "--nodes", n.Address(), backup).Code)
 	n.Kill()
 	n.install(harness.Server)
-	before := filesIn(t, n.Dir)
+	before := harness.HashFiles(t, n.Dir)
 	n.requireTooOld()
-	require.True(t, maps.Equal(before, filesIn(t, n.Dir)), "the old program has changed the directory")
+	require.Equal(t, before, harness.HashFiles(t, n.Dir), "the old program has changed the directory")
 	startAt(2)
 	n.Stop()
 

@@ -3,10 +3,7 @@
 package upgrade
 
 import (
-	"crypto/sha256"
 	"fmt"
-	"io/fs"
-	"os"
 	"os/exec"
 	"path/filepath"
 	"strconv"
@@ -65,9 +62,9 @@ func (u *upgradeTest) tryDowngrade(n *node, refusal string) {
 	installed := n.version
 	n.Kill() // so that the directory needs a recovery, which the old version must not begin
 	n.version = u.old
-	before := hashFiles(u.t, n.Dir)
+	before := harness.HashFiles(u.t, n.Dir)
 	u.requireRefusedStart(n, refusal)
-	require.Equal(u.t, before, hashFiles(u.t, n.Dir), "the old version has changed the data directory")
+	require.Equal(u.t, before, harness.HashFiles(u.t, n.Dir), "the old version has changed the data directory")
 
 	n.Wipe()
 	u.requireRefusedStart(n, refusal)
@@ -96,27 +93,13 @@ func (u *upgradeTest) requireRefusedStart(n *node, refusal string) {
 func (u *upgradeTest) requireRefusedRestore(location, refusal string) {
 	u.t.Helper()
 	source, target := strings.TrimPrefix(location, "file://"), u.t.TempDir()
-	before := hashFiles(u.t, source)
+	before := harness.HashFiles(u.t, source)
 	require.NotEmpty(u.t, before)
 	out, err := exec.Command(u.old.server, "restore", location, target).CombinedOutput()
 	require.Error(u.t, err, "%s", out)
 	require.Contains(u.t, string(out), refusal)
-	require.Equal(u.t, before, hashFiles(u.t, source), "the old version has changed %s", location)
-	written := hashFiles(u.t, target)
+	require.Equal(u.t, before, harness.HashFiles(u.t, source), "the old version has changed %s", location)
+	written := harness.HashFiles(u.t, target)
 	delete(written, filepath.Join(target, "lock")) // restore locks the directory before it reads the backup
 	require.Empty(u.t, written, "the old version has left files behind")
-}
-
-// hashFiles returns the hash of each file in and below a directory, by its path.
-func hashFiles(t *testing.T, dir string) map[string]string {
-	hashes := map[string]string{}
-	require.NoError(t, filepath.WalkDir(dir, func(path string, entry fs.DirEntry, err error) error {
-		if err != nil || entry.IsDir() {
-			return err
-		}
-		contents, err := os.ReadFile(path)
-		hashes[path] = fmt.Sprintf("%x", sha256.Sum256(contents))
-		return err
-	}))
-	return hashes
 }
