@@ -55,7 +55,8 @@ func CheckRoleName(name string) error {
 func Validate(m UserChange) error {
 	if m.Op < UserAdd || m.Op > lastUserOp {
 		// A newer follower has forwarded it. To ignore it would report success for a change that was never made.
-		return errcode.New(errcode.InvalidRequest, "the leader does not know change %d of users: upgrade all nodes", m.Op)
+		return errcode.New(errcode.InvalidRequest,
+			"the leader does not know change %d of users: upgrade all nodes", m.Op)
 	}
 	switch m.Op {
 	case CreateACL, DeleteACL:

@@ -262,7 +262,8 @@ func (s *state) collectBucket(out metricSink) {
 		"1 if this node does not see the cluster's bucket or, on the leader, if no majority of the nodes sees it.",
 		boolValue(b.Differs))
 	gauge("zue_tier_kept_objects", "Tiered objects that readers or restores need.", float64(b.Tier.KeptObjects))
-	gauge("zue_tier_kept_objects_limit", "The number of kept objects at which tiering stops.", float64(b.Tier.MaxObjects))
+	gauge("zue_tier_kept_objects_limit", "The number of kept objects at which tiering stops.",
+		float64(b.Tier.MaxObjects))
 	gauge("zue_tier_objects", "Objects in the bucket that have the records of tiered topics.", float64(b.Tier.Objects))
 	gauge("zue_tier_bytes", "Size of the tiered objects.", float64(b.Tier.Bytes))
 	counter("zue_tier_read_bytes_total", "Bytes of tiered objects that this server has downloaded for readers.",

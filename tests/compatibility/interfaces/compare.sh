@@ -70,7 +70,8 @@ done <"$scratch/packages"
 
 if [ -s "$scratch/report" ]; then
     cat "$scratch/report"
-    echo "these changes break the promise in docs/reference/compatibility.md: keep what $commit had, and add the new thing"
+    echo "these changes break the promise in docs/reference/compatibility.md:" \
+        "keep what $commit had, and add the new thing"
     exit 1
 fi
 echo "nothing was removed since $commit"

@@ -19,7 +19,8 @@ import (
 // it writes the file.
 //
 // CI fails if a line that the last release had is missing from the file. Each line must therefore state one fact that
-// users rely on, in such a way that a compatible change only adds lines. docs/internals/compatibility.md has the design.
+// users rely on, in such a way that a compatible change only adds lines. docs/internals/compatibility.md has the
+// design.
 func CheckInterface(t *testing.T, name string, lines []string) {
 	t.Helper()
 	require.NotEmpty(t, lines)
