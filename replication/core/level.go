@@ -95,10 +95,16 @@ func (c *Core) checkNewLevel(l catalog.Level) error {
 	return nil
 }
 
-// knowsLevel reports whether member p supports this leader's format level (like Kafka's metadata.version), and so can
-// read all its entries. A member that has not reported yet is assumed to support only the first level.
+// knowsLevel reports whether member p supports the cluster's format level, and so can read all its entries. A member
+// that has not reported yet is assumed to support only the first level.
 func (c *Core) knowsLevel(p PeerID) bool {
-	return max(c.membership.peer(p).report.MaxLevel, catalog.FirstLevel) >= c.state.level
+	// The saved level is only an upper bound: it stays high for ever if the entry of a raise was lost. A raise that is
+	// not committed yet needs no check here, because checkNewLevel has asked the learners too.
+	level := c.state.level
+	if c.catalogIsCurrent() {
+		level = c.catalog.Reader().Level()
+	}
+	return max(c.membership.peer(p).report.MaxLevel, catalog.FirstLevel) >= level
 }
 
 // saveBeforeLevelChange prepares for writing an entry that may raise the format level (like Kafka's metadata.version).

@@ -242,24 +242,48 @@ func TestLevelSurvivesCleaningAndCopies(t *testing.T) {
 	}
 }
 
-// Two old programs as voters would stop, and take the majority of a single server with them.
-func TestLevelKeepsOldLearnersFromVoting(t *testing.T) {
-	s := startUpgraded(t)
-	s.quorum = 0 // for new nodes
-	led := s.nodes[0]
-	require.NoError(t, led.raise(2))
-	// A real old node would stop when it gets the level. These only claim to be old, so that they catch up.
-	s.newNodesLevel = 2
-	s.intercept = func(m *core.Message) bool {
-		if m.Kind == core.KindReport && m.From > 3 {
+// growWithOldReports adds nodes that claim to know only level 1, until the caller resets the cluster's intercept. A
+// real old node would stop at a snapshot or an entry of level 2, but these catch up.
+func (n *testNode) growWithOldReports(ids ...core.NodeID) {
+	n.cluster.quorum = 0 // for new nodes
+	n.newNodesLevel = 2
+	n.intercept = func(m *core.Message) bool {
+		if m.Kind == core.KindReport && slices.Contains(ids, m.From) {
 			m.Report.MaxLevel = 1
 		}
 		return false
 	}
-	led.grow(4, 5)
+	n.grow(ids...)
+}
+
+// Two old programs as voters would stop, and take the majority of a single server with them.
+func TestLevelKeepsOldLearnersFromVoting(t *testing.T) {
+	s := startUpgraded(t)
+	led := s.nodes[0]
+	require.NoError(t, led.raise(2))
+	led.growWithOldReports(4, 5)
 	require.Len(t, led.core.Status().Learners, 2)
 	s.intercept = nil
 	s.tick(nil, 10)
+	require.Len(t, led.core.Status().Voters, 5)
+}
+
+// The leader has saved level 2, but its entry was lost. The cluster still has level 1, so old programs must still
+// be able to become voters.
+func TestInterruptedRaiseDoesNotBlockOldLearners(t *testing.T) {
+	s := startUpgraded(t)
+	led := s.nodes[0]
+	led.isolate()
+	lost := led.do(core.NewLevel(2))
+	s.tick(nil, 60)
+	clear(s.cut)
+	s.tick(nil, 10)
+	require.Error(t, lost.Err)
+	s.upgradeAll()
+	require.EqualValues(t, 2, led.savedLevel())
+	require.EqualValues(t, 1, led.core.Catalog().Level())
+
+	led.growWithOldReports(4, 5)
 	require.Len(t, led.core.Status().Voters, 5)
 }
 
