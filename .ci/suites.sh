@@ -17,13 +17,16 @@ tagged_tests() {
 # Like tagged_tests, for tests that need root because they create network namespaces.
 tagged_root_tests() {
     local launcher=("${as_root[@]}")
-    # Later steps could not write to the directories that root creates in the user's caches. Each step is a subshell.
-    [ "$(id -u)" = 0 ] || trap return_caches EXIT
+    # shellcheck disable=SC2064 # the time is that of the start
+    [ "$(id -u)" = 0 ] || trap "return_files $(date +%s)" EXIT # each step is a subshell
     tagged_tests "$@"
 }
 
-return_caches() {
-    "${as_root[@]}" chown -R --from=root "$(id -u):$(id -g)" "$(go env GOCACHE)" "$(go env GOMODCACHE)" "$programs"
+# Gives the user the files that root has created in their home directory and caches since the Unix time $1, because later
+# steps could not write to them. On a new machine, these include ~/go and ~/.config themselves.
+return_files() {
+    "${as_root[@]}" find "$HOME" "$(go env GOCACHE)" "$(go env GOMODCACHE)" "$programs" \
+        -user root -newerct "@$1" -exec chown -h "$(id -u):$(id -g)" {} +
 }
 
 suite_race() {
