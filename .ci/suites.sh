@@ -22,8 +22,8 @@ tagged_root_tests() {
     tagged_tests "$@"
 }
 
-# Gives the user the files that root has created in their home directory and caches since the Unix time $1, because later
-# steps could not write to them. On a new machine, these include ~/go and ~/.config themselves.
+# Makes the user the owner of the files that root has created in the user's home directory and caches since the Unix
+# time $1, because later steps must write to them. On a new machine, these include ~/go and ~/.config themselves.
 return_files() {
     "${as_root[@]}" find "$HOME" "$(go env GOCACHE)" "$(go env GOMODCACHE)" "$programs" \
         -user root -newerct "@$1" -exec chown -h "$(id -u):$(id -g)" {} +

@@ -57,6 +57,14 @@ func (n *node) requireTooOld() {
 	n.Process = nil
 }
 
+// hashFiles returns the hashes of the files in the node's data directory and next to it, where a program could have
+// set a log aside.
+func (n *node) hashFiles() map[string]string {
+	n.t.Helper()
+	require.NotEmpty(n.t, harness.HashFiles(n.t, n.Dir))
+	return harness.HashFiles(n.t, filepath.Dir(n.Dir))
+}
+
 func TestFormatLevel(t *testing.T) {
 	t.Parallel()
 	newer := level2Server(t)
@@ -109,9 +117,9 @@ func testLevelOfCluster(t *testing.T, newer string) {
 
 	last.Kill()
 	last.install(harness.Server)
-	before := harness.HashFiles(t, last.Dir)
+	before := last.hashFiles()
 	last.requireTooOld()
-	require.Equal(t, before, harness.HashFiles(t, last.Dir), "the old program has changed the directory")
+	require.Equal(t, before, last.hashFiles(), "the old program has changed the directory")
 	last.Wipe()
 	last.requireTooOld()
 	last.install(newer)
@@ -202,9 +210,9 @@ func testLevelOfSingleServer(t *testing.T, newer string) {
 	require.Zero(t, run(t, "backup", "--nodes", n.Address(), backup).Code)
 	n.Kill()
 	n.install(harness.Server)
-	before := harness.HashFiles(t, n.Dir)
+	before := n.hashFiles()
 	n.requireTooOld()
-	require.Equal(t, before, harness.HashFiles(t, n.Dir), "the old program has changed the directory")
+	require.Equal(t, before, n.hashFiles(), "the old program has changed the directory")
 	startAt(2)
 	n.Stop()
 

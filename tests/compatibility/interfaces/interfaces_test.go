@@ -1,7 +1,6 @@
 // Package interfaces has the lists of Zue's public interfaces, which compare.sh compares with those of the last
-// release.
-// Most lists are kept current by a test next to their source. This package has the tests for the sources that are not
-// written in Go.
+// release. Most lists are kept current by a test next to their source. This package has the tests for the sources that
+// are not written in Go.
 package interfaces
 
 import (
