@@ -40,9 +40,11 @@ func (w *workload) addPlainAppends() {
 	w.plain = w.addTask("plain appends", appender, 50, appendTo(w.addLedger(plainTopic, 3, nil)))
 }
 
+// tieredSettings move a topic's records to the bucket as soon as possible.
+var tieredSettings = client.Settings{"remote.storage.enable": "true", "local.retention.ms": "1"}
+
 func (w *workload) addTieredTopic() {
-	settings := client.Settings{"remote.storage.enable": "true", "local.retention.ms": "1"}
-	w.addTask("appends to a tiered topic", appender, 5, appendTo(w.addLedger(tieredTopic, 1, settings)))
+	w.addTask("appends to a tiered topic", appender, 5, appendTo(w.addLedger(tieredTopic, 1, tieredSettings)))
 }
 
 // addTopicWithRetention limits the topic's size instead of its age, so that it is not empty when the checks are slow.

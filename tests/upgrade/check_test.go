@@ -7,7 +7,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"os/exec"
 	"path/filepath"
 	"slices"
@@ -62,14 +61,10 @@ func (w *workload) readContents(c *cluster, n *node) *contents {
 	w.t.Helper()
 	ctx, cancel := context.WithTimeout(w.t.Context(), 5*harness.Timeout)
 	defer cancel()
-	options := c.clientOptions(adminUser)
-	admin, err := client.Dial(ctx, []string{n.Address()}, options)
+	admin, err := client.Dial(ctx, []string{n.Address()}, c.clientOptions(adminUser))
 	require.NoError(w.t, err)
 	defer admin.Close()
-	// Without this restriction, the client would hide a node that cannot serve its records by asking another one.
-	options.Dial = func(ctx context.Context, _ string) (net.Conn, error) { return c.connect(ctx, n.Address()) }
-	reader, err := client.Dial(ctx, []string{n.Address()}, options)
-	require.NoError(w.t, err)
+	reader := c.dialOnly(ctx, n)
 	defer reader.Close()
 
 	found := &contents{topics: map[string][]record{}, ends: map[string][]uint64{}, finishedOffsets: map[string]int{}}

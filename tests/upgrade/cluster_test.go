@@ -155,6 +155,16 @@ func (c *cluster) dial(user string) *client.Client {
 	return cl
 }
 
+// dialOnly returns an administrator's client that talks only to one node. An ordinary client would hide a node that
+// cannot serve its records by asking another one. The caller must close the client.
+func (c *cluster) dialOnly(ctx context.Context, n *node) *client.Client {
+	options := c.clientOptions(adminUser)
+	options.Dial = func(ctx context.Context, _ string) (net.Conn, error) { return c.connect(ctx, n.Address()) }
+	cl, err := client.Dial(ctx, []string{n.Address()}, options)
+	require.NoError(c.t, err)
+	return cl
+}
+
 // status returns the status of a node. If the node has exited by itself, it fails the test.
 func (c *cluster) status(n *node) (status api.Status, err error) {
 	select {

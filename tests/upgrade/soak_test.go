@@ -8,6 +8,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
+	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/tests/harness/network"
 )
 
@@ -42,11 +45,12 @@ func (w *workload) soakFaults(survivor *node) []soakFault {
 // restart would hide a leak, one process lives through the whole test, and its use of resources must not grow.
 func TestSoak(t *testing.T) {
 	rng := newRandom(t)
-	c := newCluster(t, 3, currentVersion("current"), "--pprof")
+	c := newCluster(t, 3, currentVersion("current"), "--pprof", "--max-memory=128MiB")
 	c.network = network.New(t, c.harnessNodes())
 	c.bootstrap()
 	survivor := c.nodes[0]
 	w := c.startWorkload()
+	w.appendBallast()
 	w.awaitProgress()
 	usage := &usageHistory{start: time.Now()}
 	defer func() { t.Log(usage.table()) }()
@@ -65,6 +69,7 @@ func TestSoak(t *testing.T) {
 		// A leader needs more resources than a follower, so samples are comparable only if the roles are the same.
 		c.makeLeader(survivor)
 		w.awaitProgress()
+		w.readBallast(survivor)
 		usage.sample(c)
 		w.whilePaused(func() {
 			w.checkNodes(c, "during the soak")
@@ -85,6 +90,44 @@ func TestSoak(t *testing.T) {
 		w.checkCheckers()
 		w.checkEverything()
 	})
+}
+
+// The ballast is a tiered topic that is larger than a node's cache of tiered records, which has 16 MiB in this test.
+// The workload alone would take hours to fill that cache, and until then, its growth would look like a leak.
+const (
+	ballastTopic                      = "ballast"
+	ballastRecords, ballastRecordSize = 320, 64 << 10
+)
+
+func ballastValue(offset int) []byte {
+	value := make([]byte, ballastRecordSize)
+	_, _ = rand.NewChaCha8([32]byte{byte(offset), byte(offset >> 8)}).Read(value) // never fails
+	return value
+}
+
+func (w *workload) appendBallast() {
+	require.NoError(w.t, w.admin.CreateTopicsWith(w.t.Context(), 1, tieredSettings, ballastTopic))
+	topic, err := w.app.Topic(w.t.Context(), ballastTopic)
+	require.NoError(w.t, err)
+	producer := w.app.AtomicProducer()
+	for offset := range ballastRecords {
+		r := client.Record{Value: ballastValue(offset)}
+		require.NoError(w.t, appendOnce(w.t.Context(), producer, topic.Partitions()[0], r))
+	}
+}
+
+// readBallast fills a node's cache of tiered records, and makes the cache evict what it held before.
+func (w *workload) readBallast(n *node) {
+	reader := w.dialOnly(w.t.Context(), n)
+	defer reader.Close()
+	topic, err := reader.Topic(w.t.Context(), ballastTopic)
+	require.NoError(w.t, err)
+	records, _, err := readTopic(w.t.Context(), topic)
+	require.NoError(w.t, err)
+	require.Equal(w.t, ballastRecords, len(records), "records of the ballast")
+	for offset, r := range records {
+		require.True(w.t, r.value == string(ballastValue(offset)), "record %d of the ballast has changed", offset)
+	}
 }
 
 // injectSoakFault injects a fault into a random node. In at least half of the cases, that node is the leader.

@@ -105,7 +105,10 @@ func additions(name string) []tenantChange {
 	const byteRate = 1 << 20
 	var token api.CreatedToken
 	var registered struct{ Registered struct{ ID int32 } }
-	schema := fmt.Sprintf(`{"type":"record","name":"Order","doc":%q,"fields":[{"name":"id","type":"long"}]}`, name)
+	// About 200 schemas of this size fill a node's cache of parsed schemas. If that took longer than the warm-up of
+	// TestSoak, it would look like a leak.
+	doc := name + strings.Repeat(".", 8<<10)
+	schema := fmt.Sprintf(`{"type":"record","name":"Order","doc":%q,"fields":[{"name":"id","type":"long"}]}`, doc)
 	return []tenantChange{{
 		request: request{method: "POST", path: "/v1/users", body: object{"user": name, "password": password}},
 		fact:    "user", value: func() string { return name }, event: "user added",

@@ -26,11 +26,9 @@ type resource struct {
 	name    string
 	pattern string // finds the amount in the metrics or in /proc/PID/status
 	unit    float64
-	// noise is the growth that is tolerated besides toleratedGrowth, such as that from a few more open connections.
+	// noise is the growth that is tolerated, such as that from a few more open connections.
 	noise float64
 }
-
-const toleratedGrowth = 0.1
 
 var resources = []resource{
 	{"heap MiB", `(?m)^go_memstats_heap_alloc_bytes (\S+)`, 1 << 20, 4},
@@ -101,21 +99,26 @@ func (h *usageHistory) table() string {
 	return text.String()
 }
 
-// growth returns an error for each resource of which a node used more in the last quarter of the samples than in the
-// second. The first quarter is the warm-up. Medians are compared, because a sample may catch a burst of work.
-func (h *usageHistory) growth(nodeIndex int) error {
-	quarter := len(h.samples) / 4
-	if quarter == 0 {
-		return fmt.Errorf("%d samples are too few to show growth", len(h.samples))
+// medians returns a node's median use of a resource in each quarter of the samples, of which there must be at least
+// four. Single samples say little, because they may catch a burst of work.
+func (h *usageHistory) medians(nodeIndex, resourceIndex int) (medians [4]float64) {
+	var amounts []float64
+	for _, s := range h.samples {
+		amounts = append(amounts, s.amounts[nodeIndex][resourceIndex])
 	}
+	for i := range medians {
+		medians[i] = median(amounts[i*len(amounts)/4 : (i+1)*len(amounts)/4])
+	}
+	return medians
+}
+
+// growth returns an error for each resource of which a node used more in the last quarter of the samples than in the
+// second. The first quarter is the warm-up.
+func (h *usageHistory) growth(nodeIndex int) error {
 	var errs []error
 	for i, r := range resources {
-		var amounts []float64
-		for _, s := range h.samples {
-			amounts = append(amounts, s.amounts[nodeIndex][i])
-		}
-		early, late := median(amounts[quarter:2*quarter]), median(amounts[len(amounts)-quarter:])
-		if late > early*(1+toleratedGrowth)+r.noise {
+		medians := h.medians(nodeIndex, i)
+		if early, late := medians[1], medians[3]; late > early+r.noise {
 			errs = append(errs, fmt.Errorf("%s: grown from %.0f to %.0f", r.name, early, late))
 		}
 	}
@@ -127,6 +130,10 @@ func median(values []float64) float64 { return slices.Sorted(slices.Values(value
 // checkGrowth fails the test if a node uses more and more of a resource. It then saves profiles that show the cause,
 // because the next chance to get them is another long run.
 func (c *cluster) checkGrowth(h *usageHistory, n *node) {
+	require.GreaterOrEqual(c.t, len(h.samples), 4, "too few samples to show growth")
+	for i, r := range resources {
+		c.t.Logf("%s of node %d, median of each quarter: %.1f", r.name, n.ID, h.medians(n.ID-1, i))
+	}
 	growth := h.growth(n.ID - 1)
 	if growth == nil {
 		return
