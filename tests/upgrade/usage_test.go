@@ -24,14 +24,14 @@ const minimumForGrowth = 20 * time.Minute
 // resource is something of which a server must not use more and more.
 type resource struct {
 	name    string
-	pattern string // finds the amount in the metrics or in /proc/PID/status
+	pattern string // finds the amount in the metrics, in /proc/PID/status or in the heap profile
 	unit    float64
 	// noise is the growth that is tolerated, such as that from a few more open connections.
 	noise float64
 }
 
 var resources = []resource{
-	{"heap MiB", `(?m)^go_memstats_heap_alloc_bytes (\S+)`, 1 << 20, 4},
+	{"heap MiB", `(?m)^# HeapAlloc = (\d+)`, 1 << 20, 2},
 	{"anonymous RSS MiB", `(?m)^RssAnon:\s+(\d+) kB`, 1 << 10, 16},
 	{"file descriptors", `(?m)^process_open_fds (\S+)`, 1, 5},
 	{"goroutines", `(?m)^go_goroutines (\S+)`, 1, 10},
@@ -57,14 +57,15 @@ func (h *usageHistory) sample(c *cluster) {
 }
 
 func (c *cluster) measure(n *node) (amounts []float64) {
-	// After a garbage collection, the heap has only the objects that are still in use.
-	collectGarbage := request{method: "GET", path: "/debug/pprof/heap?gc=1"}
-	require.NoError(c.t, c.send(c.t.Context(), n, collectGarbage))
 	var text strings.Builder
 	require.NoError(c.t, c.send(c.t.Context(), n, request{method: "GET", path: "/metrics", result: &text}))
 	processStatus, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", n.Cmd.Process.Pid))
 	require.NoError(c.t, err, "the soak test needs Linux")
 	text.Write(processStatus)
+	// The text form of the profile has the size of the heap right after a garbage collection. The metrics would add the
+	// garbage from writing the profile, which grows with each new call stack that the profiler has seen.
+	heapProfile := request{method: "GET", path: "/debug/pprof/heap?gc=1&debug=1", result: &text}
+	require.NoError(c.t, c.send(c.t.Context(), n, heapProfile))
 	for _, r := range resources {
 		match := regexp.MustCompile(r.pattern).FindStringSubmatch(text.String())
 		require.NotNil(c.t, match, r.pattern)
