@@ -12,6 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/storage/repository"
 )
 
@@ -103,6 +104,29 @@ func TestTopicDeletedDuringUpload(t *testing.T) {
 		&backlog{partition: deleted, endOffset: 1})
 	require.NoError(t, err)
 	require.Nil(t, o)
+}
+
+// A deposed leader fails while it reads the records. It has sent nothing, so it has nothing to clean up in a bucket
+// that it may no longer own.
+func TestUploadThatSentNothingDeletesNothing(t *testing.T) {
+	s := startTiered(t)
+	s.appendRecord()
+	id := repository.TieredID{First: s.tieredEnd(), Term: s.Term()}
+	s.follows = true
+	requests := s.bucket.watch("", nil)
+	_, err := s.uploadObject(t.Context(), id, &backlog{startOffset: id.First, endOffset: id.First + 1})
+	require.ErrorIs(t, err, core.ErrNotLeader)
+	require.Empty(t, *requests)
+}
+
+func TestUnverifiedUploadIsDeleted(t *testing.T) {
+	s := startTiered(t)
+	s.appendRecord()
+	id := repository.TieredID{First: s.tieredEnd(), Term: s.Term()}
+	s.bucket.fail("get tier/")
+	_, err := s.uploadObject(t.Context(), id, &backlog{startOffset: id.First, endOffset: id.First + 1})
+	require.ErrorIs(t, err, errDown)
+	require.NotContains(t, s.bucket.objects, id.Key())
 }
 
 // A backlog of control batches or aborted ones needs no object, and must not be read again and again.

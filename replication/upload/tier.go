@@ -369,9 +369,11 @@ func (u *Uploader) uploadObject(ctx context.Context, id repository.TieredID, b *
 		}
 	}
 	if err != nil {
-		// A failed upload may still have been stored. If this deletion fails too, garbage collection removes the
-		// object.
-		_ = repository.DeleteTiered(ctx, u.opts.Bucket, []repository.TieredID{id})
+		// An object is only sent once its description is complete, and may then have been stored despite the error. If
+		// this deletion fails too, garbage collection removes it.
+		if o.Valid() {
+			_ = repository.DeleteTiered(ctx, u.opts.Bucket, []repository.TieredID{id})
+		}
 		return nil, err
 	}
 	u.storedBytes.Add(o.Size)
