@@ -39,6 +39,8 @@ type Core struct {
 	appliedIndex  uint64 // index of the last applied entry; visibleIndex follows it
 	lostCommitted bool   // the log has lost committed entries: see rejoinAfterDataLoss
 	saved         saved
+	// durableLevel is the format level in the state file on the disk. It lags behind state.level during a save.
+	durableLevel catalog.Level
 
 	knownCommit knownCommit // the newest entry that this node knows to be committed
 	dispute     *dispute    // set while the node ignores a leader that is missing committed entries
@@ -160,6 +162,7 @@ func New(cfg Config) (*Core, error) {
 	if len(c.state.nodeList.nodes) == 0 && st.inCluster() {
 		c.state.nodeList.nodes = []Node{{ID: cfg.Self}} // the log was made from the files of another one
 	}
+	c.durableLevel = st.level
 	c.nodesChanged = true
 	c.recoverKnownCommit()
 	if err := c.startCatalog(); err != nil {
@@ -286,7 +289,8 @@ func (c *Core) Written(w *Write, err error) {
 		return
 	}
 	if w.state != nil && err == nil {
-		// The write has saved the state file, so the cleaning progress in it now survives a crash.
+		// The write has saved the state file, so the format level and cleaning progress in it now survive a crash.
+		c.durableLevel = w.level
 		c.watermarks.FinishSave(w.watermarks)
 		c.catalog.SetSavedCleaningState(w.watermarks)
 	}

@@ -58,17 +58,19 @@ func (c *Core) encodeLevel(a *Append) []byte {
 		c.appends.complete(a, fmt.Errorf("%w to %d: %w", ErrRaiseRefused, a.level, err))
 		return nil
 	}
-	if a.level > c.state.level && !c.topicChanges.savingLevel {
+	if a.level > c.state.level {
 		c.state.level = a.level
-		c.topicChanges.savingLevel = true
-		c.saveState(func() { c.topicChanges.savingLevel = false })
+		c.saveState(nil)
 	}
-	if c.topicChanges.savingLevel {
+	if c.savingLevel() {
 		c.appends.queuedChanges = append(c.appends.queuedChanges, a)
 		return nil
 	}
 	return controlData(catalog.EncodeLevel(a.level))
 }
+
+// savingLevel reports whether a write of the state file with a higher format level is still in flight.
+func (c *Core) savingLevel() bool { return c.state.level > c.durableLevel }
 
 // checkNewLevel returns an error if the cluster cannot move to format level l, because l is lower than the current
 // level, or because a member has not recently reported that it supports l.
@@ -111,11 +113,11 @@ func (c *Core) knowsLevel(p PeerID) bool {
 // The state file must have the new level before the entry is on the disk, so that an older version of Zue refuses the
 // log.
 //
-// It returns the write to which the caller must add the entry. That is w if the level stays the same. Otherwise w is
-// issued together with the state file, and the result is a new write that waits for it.
+// It returns the write to which the caller must add the entry. That is w if the level is already durable. Otherwise
+// w is issued together with the state file, and the result is a new write that waits for it.
 func (c *Core) saveBeforeLevelChange(w *Write, e *pb.Entry) (*Write, error) {
 	l := catalog.LevelIn(controlBodyIn(e))
-	if l <= c.state.level {
+	if l <= c.durableLevel {
 		return w, nil
 	}
 	if err := l.Check(c.cfg.MaxLevel); err != nil {
@@ -124,7 +126,7 @@ func (c *Core) saveBeforeLevelChange(w *Write, e *pb.Entry) (*Write, error) {
 	if planted.Bug("level not saved first") {
 		return w, nil
 	}
-	c.state.level = l
+	c.state.level = max(c.state.level, l)
 	c.issueWithState(w, min(c.state.commit, e.GetIndex()-1))
 	return &Write{waitsForEarlier: true}, nil
 }

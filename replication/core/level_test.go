@@ -212,6 +212,35 @@ func TestLevelIsSavedFirst(t *testing.T) {
 	}
 }
 
+// The leader's disk stalls while it saves the level. Another node takes over, raises the level, and sends it the entry.
+func TestEntryWaitsForAnUnfinishedSaveOfItsLevel(t *testing.T) {
+	s := startUpgraded(t)
+	stalled, successor := s.nodes[0], s.nodes[1]
+	stalled.held = true
+	lost := stalled.do(core.NewLevel(2))
+	// The stalled node cannot acknowledge entries, so let the successor's first ones arrive together.
+	s.intercept = func(m *core.Message) bool { return m.To == stalled.id && m.Raft.GetType() == pb.MsgApp }
+	_, err := stalled.core.Transfer(successor.id)
+	require.NoError(t, err)
+	s.tick(nil, 10)
+	require.Error(t, lost.Err)
+
+	raised := successor.do(core.NewLevel(2))
+	require.NoError(t, raised.Err)
+	s.intercept = nil
+	s.tick(nil, 15)
+	require.Equal(t, raised.Index, stalled.core.Status().LastIndex, "it has received the entry")
+	require.EqualValues(t, 1, stalled.savedLevel())
+	for _, w := range stalled.writes[:stalled.begun] {
+		_, last := w.IndexRange()
+		require.Less(t, last, raised.Index, "it has begun to write the entry")
+	}
+
+	stalled.held = false
+	s.tick(nil, 10)
+	s.requireLevel(2)
+}
+
 func TestLevelSurvivesCleaningAndCopies(t *testing.T) {
 	h := startHistory(t, compacted...)
 	h.upgradeAll()

@@ -277,7 +277,7 @@ func (c *Core) attachState(w *Write, commit uint64) {
 	toSave := c.state
 	toSave.commit, toSave.applied = commit, min(toSave.applied, commit)
 	toSave.confs = boundConfs(toSave) // drop past memberships that do not fit into the file
-	w.cleanShutdown = toSave.cleanShutdown
+	w.cleanShutdown, w.level = toSave.cleanShutdown, toSave.level
 	w.state = &storage.State{
 		Data: toSave.encode(),
 		// These two flags make the storage layer refuse appends that bypass replication.

@@ -31,9 +31,8 @@ const (
 // changes tracks the entry in flight that creates, deletes or alters topics. There is at most one, because the catalog
 // validates a change only against the changes that it has applied.
 type changes struct {
-	savingLevel bool // an entry that raises the cluster's format version waits for a write of the state file
-	inFlight    bool
-	index       uint64 // of the entry in flight; 0: not known yet
+	inFlight bool
+	index    uint64 // of the entry in flight; 0: not known yet
 }
 
 // checkpoint tracks the snapshots of the catalog (the cluster's metadata) that the leader writes into the log in parts.
@@ -222,7 +221,7 @@ func (c *Core) proposeNextTopicChange() {
 	if c.topicChanges.index > 0 && c.topicChanges.index <= c.visibleIndex {
 		c.topicChanges.inFlight, c.topicChanges.index = false, 0
 	}
-	for !c.topicChanges.inFlight && !c.topicChanges.savingLevel && len(c.appends.queuedChanges) > 0 {
+	for !c.topicChanges.inFlight && !c.savingLevel() && len(c.appends.queuedChanges) > 0 {
 		a := c.appends.queuedChanges[0]
 		c.appends.queuedChanges = slices.Delete(c.appends.queuedChanges, 0, 1)
 		c.propose(a)

@@ -5,6 +5,7 @@ import (
 
 	pb "go.etcd.io/raft/v3/raftpb"
 
+	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/watermark"
 	"github.com/zue-log/zue/storage"
 )
@@ -25,6 +26,7 @@ type Write struct {
 	savesVote       bool            // the state has a new term or vote
 	cleanShutdown   bool            // the state records a clean stop
 	watermarks      watermark.State // the cleaning progress that the state records
+	level           catalog.Level   // the format level that the state records
 
 	onSingleServer bool          // the node leads without raft: see MayFail
 	responses      []*pb.Message // raft's responses, which the core delivers when the write is durable
