@@ -166,10 +166,6 @@ func (c *Core) becomeInitialVoter() {
 	c.state.commit, c.state.applied = position.Index, position.Index
 	c.state.confs = []confAt{{position.Index, pb.EnsureConfState(&pb.ConfState{Voters: voters})}}
 	c.nodesChanged = true
-	if c.cfg.Unsynced {
-		// The next start compares the machine's boot id, to detect a reboot that may have lost unsynced entries.
-		c.state.bootID = c.cfg.BootID
-	}
 	c.resetCatalog(position)
 	w := &Write{resetTo: &position, onDurable: func() {
 		for _, n := range c.others() { // tell them now that the cluster exists, rather than when they next ask

@@ -163,6 +163,7 @@ func New(cfg Config) (*Core, error) {
 		c.state.nodeList.nodes = []Node{{ID: cfg.Self}} // the log was made from the files of another one
 	}
 	c.durableLevel = st.level
+	c.recordBoot()
 	c.nodesChanged = true
 	c.recoverKnownCommit()
 	if err := c.startCatalog(); err != nil {
@@ -174,7 +175,7 @@ func New(cfg Config) (*Core, error) {
 	case st.inCluster():
 		// If the node runs or ran without syncs, check whether a reboot has lost entries.
 		if cfg.Unsynced || st.bootID != "" {
-			c.recordBoot()
+			c.startAfterBootCheck(&st)
 		}
 		if c.rawNode == nil && len(c.tail.pendingWrites) == 0 {
 			c.startOrFail()

@@ -206,6 +206,70 @@ func TestUnsyncedNodeAfterReboot(t *testing.T) {
 	require.Equal(t, second, restart(true), "stopped cleanly, and the machine was restarted")
 }
 
+// A node without syncs loses power before it has ever been restarted. However it became a voter, it must not help to
+// elect a leader that lacks a record which it has acknowledged and lost.
+func TestUnsyncedNodeAfterRebootInItsFirstRun(t *testing.T) {
+	unsynced := func(n *testNode) { n.unsynced, n.bootID = true, "one" }
+	// Each function returns a cluster of three voters, and the one that will lose power.
+	for name, start := range map[string]func(*testing.T) (*cluster, *testNode){
+		"initial voter": func(t *testing.T) (*cluster, *testNode) {
+			s := startThree(t, unsynced)
+			return s, s.nodes[1]
+		},
+		"new disk": func(t *testing.T) (*cluster, *testNode) {
+			s := startThree(t, unsynced)
+			n := s.nodes[1]
+			n.crash()
+			n.disk = vfs.NewMem()
+			n.boot()
+			return s, n
+		},
+		"added node": func(t *testing.T) (*cluster, *testNode) {
+			s, first := newSolo(t)
+			first.boot()
+			s.settle()
+			n := &testNode{cluster: s, id: 2, disk: vfs.NewMem(), joins: true}
+			unsynced(n)
+			s.nodes = append(s.nodes, n)
+			n.boot()
+			require.NoError(t, first.add(n.id))
+			s.tick(nil, 20)
+			first.grow(3)
+			return s, n
+		},
+		"grown single server": func(t *testing.T) (*cluster, *testNode) {
+			s, n := newSolo(t)
+			unsynced(n)
+			n.boot()
+			s.settle()
+			n.grow(2, 3)
+			_, err := n.core.Transfer(2)
+			require.NoError(t, err)
+			return s, n
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s, rebooted := start(t)
+			s.tick(nil, 120)
+			led, lagging := s.nodes[2-rebooted.id], s.nodes[2] // the other one of nodes 1 and 2 leads
+			require.Contains(t, led.core.Status().Voters, rebooted.core.Status().Self)
+			require.NoError(t, rebooted.log.Sync())
+
+			lagging.isolate()
+			require.NoError(t, led.do(values("acknowledged")).Err)
+			rebooted.crash()
+			rebooted.bootID = "two"
+			clear(s.cut)
+			led.isolate()
+			rebooted.boot()
+			require.Less(t, rebooted.log.LastPosition().Index, led.log.LastPosition().Index, "it has lost the record")
+			s.tick(nil, 60)
+			require.NotEqual(t, core.RoleLeader, rebooted.core.Status().Role)
+			require.NotEqual(t, core.RoleLeader, lagging.core.Status().Role)
+		})
+	}
+}
+
 // Records in flight to followers are no lag, however many there are. Records that followers are missing for longer are.
 func TestEntriesInFlightAreNoLag(t *testing.T) {
 	s := startThree(t)

@@ -23,20 +23,24 @@ var (
 		"the state file is older than the newest entries, as in a copy of a directory that was in use")
 )
 
-// recordBoot checks at startup whether a reboot may have lost acknowledged entries, and then starts raft. Entries may
-// be lost if the previous run did not sync each append, did not stop cleanly, and had another boot id of the machine.
-// The node then rejoins with a new raft id, unless it is the only voter.
-//
-// For the next such check, recordBoot saves the current boot id, or "" if this run syncs each append.
+// recordBoot notes in the node's state how this run may lose entries: it sets the machine's boot id, or "" if the run
+// syncs each append. Every start calls it, also of a node that is in no cluster yet, so that the boot id is saved
+// before the node acknowledges its first entry.
 func (c *Core) recordBoot() {
-	crashedWithoutSyncs := c.state.bootID != "" && !c.state.cleanShutdown
-	rebooted := c.state.bootID != c.cfg.BootID
 	c.state.cleanShutdown = false
 	c.state.bootID = ""
 	if c.cfg.Unsynced {
 		c.state.bootID = c.cfg.BootID
 	}
-	if crashedWithoutSyncs && rebooted && !c.state.isOnlyVoter() {
+}
+
+// startAfterBootCheck saves the boot id, and then starts raft. previous is the state that the previous run has left.
+// Acknowledged entries may be lost if that run did not sync each append, did not stop cleanly, and had another boot id
+// of the machine. The node then rejoins with a new raft id, unless it is the only voter.
+func (c *Core) startAfterBootCheck(previous *state) {
+	crashedWithoutSyncs := previous.bootID != "" && !previous.cleanShutdown
+	rebooted := previous.bootID != c.cfg.BootID
+	if crashedWithoutSyncs && rebooted && !previous.isOnlyVoter() {
 		c.rejoinWithNewID()
 		return
 	}
