@@ -240,10 +240,8 @@ func (in *instance) raftConfig() core.Config {
 	if o.Backup.Bucket != nil {
 		c.RetentionTicks = min(c.RetentionTicks, ticks(time.Second))
 	}
-	if o.Storage.Sync != storage.SyncAlways() {
-		// Unsynced entries can be lost in a reboot, which the node detects by a change of the machine's boot id.
-		c.Unsynced, c.BootID = true, o.test.bootID
-	}
+	// Unsynced entries can be lost in a reboot, which the node detects by a change of the machine's boot id.
+	c.Unsynced, c.BootID = o.Storage.Sync != storage.SyncAlways(), o.test.bootID
 	return c
 }
 

@@ -98,8 +98,8 @@ func newMember(o MemberOptions) (*Member, error) {
 		return nil, errors.New("deadlines: each must be at least 1ms, or 0 for its default")
 	}
 	// Without an fsync for each append, a reboot can lose acknowledged entries. The boot id lets the node notice a
-	// reboot.
-	if o.Storage.Sync != storage.SyncAlways() && o.test.bootID == "" {
+	// reboot. A run with syncs needs it too, because the previous run may have had none.
+	if o.test.bootID == "" {
 		o.test.bootID = cmp.Or(bootID(), rand.Text()) // without an id, as if the machine had restarted each time
 	}
 	o.fitSegments()

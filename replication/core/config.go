@@ -89,7 +89,7 @@ type Config struct {
 	// Log is the node's log, opened with ManualCommit. The core does not close it.
 	Log *storage.Log
 	// Unsynced reports that the log does not sync each append. BootID, of at most 64 bytes, identifies the current boot
-	// of the machine; it is needed only if Unsynced is set.
+	// of the machine. It is needed if this run or the previous one is unsynced, so always set it.
 	Unsynced bool
 	BootID   string
 	// Rand is the source of incarnations and of the cluster id.

@@ -118,6 +118,20 @@ func TestKillAllAtOnce(t *testing.T) {
 	})
 }
 
+// The machine was not restarted, so the nodes have lost nothing, and must keep their votes whatever --sync says now.
+func TestKillAllAndChangeSyncPolicy(t *testing.T) {
+	t.Parallel()
+	withLoad(t, 3, fastElections, func(c *cluster, _ *load) {
+		for _, n := range c.nodes {
+			n.Kill()
+		}
+		for _, n := range c.nodes {
+			n.Flags = append(n.Flags, "--sync=always") // the last value counts
+			n.Start()
+		}
+	}, "--sync=never")
+}
+
 // While the leader is paused, another node becomes leader. The old leader must acknowledge nothing when it continues.
 func TestPauseLeader(t *testing.T) {
 	t.Parallel()
