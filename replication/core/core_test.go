@@ -1,6 +1,7 @@
 package core_test
 
 import (
+	"slices"
 	"testing"
 	"testing/cryptotest"
 	"time"
@@ -206,10 +207,12 @@ func TestUnsyncedNodeAfterReboot(t *testing.T) {
 	require.Equal(t, second, restart(true), "stopped cleanly, and the machine was restarted")
 }
 
+// unsynced makes a node run without syncs.
+func unsynced(n *testNode) { n.unsynced, n.bootID = true, "one" }
+
 // A node without syncs loses power before it has ever been restarted. However it became a voter, it must not help to
 // elect a leader that lacks a record which it has acknowledged and lost.
 func TestUnsyncedNodeAfterRebootInItsFirstRun(t *testing.T) {
-	unsynced := func(n *testNode) { n.unsynced, n.bootID = true, "one" }
 	// Each function returns a cluster of three voters, and the one that will lose power.
 	for name, start := range map[string]func(*testing.T) (*cluster, *testNode){
 		"initial voter": func(t *testing.T) (*cluster, *testNode) {
@@ -267,6 +270,57 @@ func TestUnsyncedNodeAfterRebootInItsFirstRun(t *testing.T) {
 			require.NotEqual(t, core.RoleLeader, rebooted.core.Status().Role)
 			require.NotEqual(t, core.RoleLeader, lagging.core.Status().Role)
 		})
+	}
+}
+
+// The last voter keeps its raft id after a power failure, so it must sync its log until the change is complete.
+func TestUnsyncedNodeLosesPowerWhileClusterShrinks(t *testing.T) {
+	s := startThree(t, unsynced, majorityQuorum)
+	n := s.nodes[0]
+	s.nodes[2].isolate()
+	require.NoError(t, n.do(values("before")).Err)
+	require.NoError(t, n.core.Remove(2, 3))
+	// Keep the joint configuration in effect, by dropping the entry that leaves it.
+	s.intercept = func(m *core.Message) bool {
+		return slices.ContainsFunc(m.Raft.GetEntries(), func(e *pb.Entry) bool {
+			return e.GetType() == pb.EntryConfChangeV2 && len(e.GetData()) == 0
+		})
+	}
+	s.tick(nil, 2)
+	require.NotEmpty(t, n.core.Status().Outgoing)
+	n.core.Append(values("during"))
+	s.settle()
+
+	n.crash()
+	n.bootID = "two"
+	s.intercept = nil
+	clear(s.cut)
+	n.boot()
+	s.tick(nil, 60)
+	require.Equal(t, []string{"before", "during"}, n.values())
+}
+
+// If the entries that removed the other nodes were lost, new nodes would learn of voters that no longer exist.
+func TestUnsyncedNodeLosesPowerAfterClusterHasShrunk(t *testing.T) {
+	s := startThree(t, unsynced, majorityQuorum)
+	n := s.nodes[0]
+	require.NoError(t, n.log.Sync())
+	require.NoError(t, n.core.Remove(2, 3))
+	s.tick(nil, 100)
+	for _, n := range s.nodes {
+		n.crash()
+	}
+	n.bootID = "two"
+	n.boot()
+	s.tick(nil, 20)
+	for range 10 {
+		require.NoError(t, n.do(values("x")).Err)
+	}
+
+	n.grow(4, 5)
+	require.Len(t, n.core.Status().Voters, 3)
+	for _, added := range s.nodes[3:] {
+		require.Equal(t, n.core.Status().Voters, added.core.Status().Voters)
 	}
 }
 

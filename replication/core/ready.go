@@ -277,7 +277,8 @@ func (c *Core) attachState(w *Write, commit uint64) {
 	toSave := c.state
 	toSave.commit, toSave.applied = commit, min(toSave.applied, commit)
 	toSave.confs = boundConfs(toSave) // drop past memberships that do not fit into the file
-	w.cleanShutdown, w.level = toSave.cleanShutdown, toSave.level
+	w.level = toSave.level
+	w.syncsLog = toSave.cleanShutdown // a clean stop promises that all entries are durable
 	w.state = &storage.State{
 		Data: toSave.encode(),
 		// These two flags make the storage layer refuse appends that bypass replication.
@@ -313,6 +314,10 @@ func (c *Core) logIsReplicated() bool {
 // issueWrite hands a log write to the core's caller through the next Output, and tracks it until it has finished.
 func (c *Core) issueWrite(w *Write) {
 	w.onSingleServer = c.singleServer != nil
+	// A node without syncs makes an exception while the membership changes. If it becomes the only voter, it keeps its
+	// raft id after a power failure, so it must have the entries of the change, and all earlier ones.
+	changing := c.membership.savesInFlight > 0 || len(c.state.latestConf().GetVotersOutgoing()) > 0
+	w.syncsLog = w.syncsLog || c.cfg.Unsynced && changing
 	c.tail.trackWrite(w, c.ticks)
 	c.out.Writes = append(c.out.Writes, w)
 }

@@ -24,7 +24,7 @@ type Write struct {
 	entries         []storage.Entry
 	state           *storage.State  // nil: unchanged
 	savesVote       bool            // the state has a new term or vote
-	cleanShutdown   bool            // the state records a clean stop
+	syncsLog        bool            // the log is synced before the state is saved, whatever its sync policy
 	watermarks      watermark.State // the cleaning progress that the state records
 	level           catalog.Level   // the format level that the state records
 
@@ -137,9 +137,9 @@ func (w *Write) Finish(log *storage.Log) error {
 // changed. The write's entries must be durable by now. Otherwise, after a crash, the saved commit index could refer to
 // the old entries that they replace.
 func (w *Write) saveStateFile(log *storage.Log) error {
-	if w.cleanShutdown {
-		if err := log.Sync(); err != nil { // the state file is about to promise that all entries are durable
-			return fmt.Errorf("sync before a clean stop: %w", err)
+	if w.syncsLog {
+		if err := log.Sync(); err != nil {
+			return fmt.Errorf("sync the log: %w", err)
 		}
 	}
 	// A write that empties the log has already saved the state, as a part of log.Reset.
