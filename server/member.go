@@ -98,7 +98,7 @@ func newMember(o MemberOptions) (*Member, error) {
 		return nil, errors.New("deadlines: each must be at least 1ms, or 0 for its default")
 	}
 	// Without an fsync for each append, a reboot can lose acknowledged entries. The boot id lets the node notice a
-	// reboot. A run with syncs needs it too, because the previous run may have had none.
+	// reboot. It is needed under every sync policy, because the previous run may have used a different one.
 	if o.test.bootID == "" {
 		o.test.bootID = cmp.Or(bootID(), rand.Text()) // without an id, as if the machine had restarted each time
 	}

@@ -314,8 +314,8 @@ func (c *Core) logIsReplicated() bool {
 // issueWrite hands a log write to the core's caller through the next Output, and tracks it until it has finished.
 func (c *Core) issueWrite(w *Write) {
 	w.onSingleServer = c.singleServer != nil
-	// A node without syncs makes an exception while the membership changes. If it becomes the only voter, it keeps its
-	// raft id after a power failure, so it must have the entries of the change, and all earlier ones.
+	// During a membership change, sync every write regardless of the sync policy. This node may become the only voter,
+	// which keeps its raft id after a power failure, so the change and all earlier entries must be durable.
 	changing := c.membership.savesInFlight > 0 || len(c.state.latestConf().GetVotersOutgoing()) > 0
 	w.syncsLog = w.syncsLog || c.cfg.Unsynced && changing
 	c.tail.trackWrite(w, c.ticks)

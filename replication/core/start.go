@@ -23,9 +23,9 @@ var (
 		"the state file is older than the newest entries, as in a copy of a directory that was in use")
 )
 
-// recordBoot notes in the node's state how this run may lose entries: it sets the machine's boot id, or "" if the run
-// syncs each append. Every start calls it, also of a node that is in no cluster yet, so that the boot id is saved
-// before the node acknowledges its first entry.
+// recordBoot puts the machine's boot id into the node's state, or "" if this run syncs each append. It is called at
+// every start, even if the node is not in a cluster yet, so that the boot id is saved before the node acknowledges its
+// first entry.
 func (c *Core) recordBoot() {
 	c.state.cleanShutdown = false
 	c.state.bootID = ""

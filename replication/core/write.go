@@ -24,7 +24,7 @@ type Write struct {
 	entries         []storage.Entry
 	state           *storage.State  // nil: unchanged
 	savesVote       bool            // the state has a new term or vote
-	syncsLog        bool            // the log is synced before the state is saved, whatever its sync policy
+	syncsLog        bool            // the write syncs the log, regardless of the sync policy
 	watermarks      watermark.State // the cleaning progress that the state records
 	level           catalog.Level   // the format level that the state records
 
