@@ -98,13 +98,22 @@ func newClusterWithUsers(t *testing.T) *cluster {
 	c.auth = []kgo.Opt{kgo.SASL(root.AsSha256Mechanism())}
 	c.client = c.newClient()
 	c.admin = kadm.NewClient(c.client)
+	c.awaitUser(root)
+	return c
+}
+
+// awaitUser waits until every node accepts a user. A follower learns of a new user later than the leader, and most
+// clients give up when their authentication fails.
+func (c *cluster) awaitUser(user scram.Auth) {
+	client, err := kgo.NewClient(kgo.SeedBrokers(c.servers...), kgo.SASL(user.AsSha256Mechanism()))
+	require.NoError(c.t, err)
+	defer client.Close()
 	for _, node := range c.nodes {
 		c.eventually("authentication", func(ctx context.Context) error {
-			_, err := c.client.Broker(node.ID).Request(ctx, kmsg.NewPtrApiVersionsRequest())
+			_, err := client.Broker(node.ID).Request(ctx, kmsg.NewPtrApiVersionsRequest())
 			return err
 		})
 	}
-	return c
 }
 
 // newClient returns a client of franz-go, which is closed at the end of the test.

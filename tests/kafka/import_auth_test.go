@@ -96,11 +96,9 @@ func TestImportWithAuthentication(t *testing.T) {
 	added := harness.RunClient(t, strings.NewReader("buying books"),
 		append([]string{"user", "add", "shop", "--nodes", m.zue.servers[0]}, m.flags[:4]...)...)
 	require.Zero(t, added.Code, added.Stderr)
-	shop := &cluster{
-		t:       t,
-		servers: m.zue.servers,
-		auth:    []kgo.Opt{kgo.SASL(scram.Auth{User: "shop", Pass: "buying books"}.AsSha256Mechanism())},
-	}
+	shopUser := scram.Auth{User: "shop", Pass: "buying books"}
+	m.zue.awaitUser(shopUser)
+	shop := &cluster{t: t, servers: m.zue.servers, auth: []kgo.Opt{kgo.SASL(shopUser.AsSha256Mechanism())}}
 	require.Len(t, shop.contents("orders")[0], 10)
 	asShop := kadm.NewClient(shop.newClient())
 	require.NoError(t, asShop.CommitAllOffsets(oneCall(t), "shop", offsets))

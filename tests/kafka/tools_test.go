@@ -11,6 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/sasl/scram"
 
 	"github.com/zue-log/zue/tests/harness"
 	"github.com/zue-log/zue/tests/harness/apache"
@@ -381,6 +382,7 @@ func (s *terminal) acls() {
 	s.expect("acls $ --list --topic carts", `principal=User:shop, host=\*, operation=WRITE, permissionType=ALLOW`,
 		"operation=READ")
 
+	s.cluster.awaitUser(scram.Auth{User: "shop", Pass: "secret"})
 	shop := *s
 	shop.settings = s.cluster.javaSettings("shop", "secret")
 	shop.await("topics $ --list", `\Acarts\n\z`)

@@ -334,9 +334,24 @@ public class AdminChecks {
         return consumer;
     }
 
+    /** Creates a user, and waits until every node knows it. A node that has just been restarted can lag for a while. */
     ScramCredentialInfo createUser(ScramMechanism mechanism) throws Exception {
         var credential = new ScramCredentialInfo(mechanism, 8192);
         admin.alterUserScramCredentials(List.of(new UserScramCredentialUpsertion(name, credential, "secret"))).all().get();
+        for (String server : settings.getProperty("bootstrap.servers").split(",")) {
+            var throughServer = authenticateWith(mechanism);
+            throughServer.put("bootstrap.servers", server);
+            eventually(() -> {
+                try (var user = Admin.create(throughServer)) {
+                    user.listTopics().names().get();
+                } catch (ExecutionException e) {
+                    if (e.getCause() instanceof SaslAuthenticationException) {
+                        fail("a node does not know the user", e);
+                    }
+                    throw e;
+                }
+            });
+        }
         return credential;
     }
 
