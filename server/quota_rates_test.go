@@ -242,6 +242,7 @@ func TestByteRatesHoldOnEachPath(t *testing.T) {
 			began := time.Now()
 			modest.peer.value(modest.peer.append(greedyValue))
 			assert.Less(t, time.Since(began), 10*time.Millisecond, "another user is delayed")
+			synctest.Wait() // requests that are being served at this instant hold memory too
 			assert.Less(t, s.requestMemory(), int64(20*testValueBytes), "waiting requests hold memory")
 		}
 		setRates(0)
