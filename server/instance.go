@@ -288,7 +288,7 @@ func (in *instance) serve() {
 	if err := m.keys.WriteAdminKey(o.Dir); err != nil {
 		m.logger.Warn("cannot write the key for local administrators", "err", err)
 	}
-	in.users = auth.NewStore(in.node, o.Dir, m.keys, m.logger)
+	in.users = auth.NewStore(in.node, in.cluster.Alone, o.Dir, m.keys, m.logger)
 	if o.Setup.Admin != "" {
 		in.users.RequireAuth()
 	}
@@ -337,6 +337,7 @@ func (in *instance) serve() {
 	in.conns.Start()
 	in.background.Go(in.awaitUnusedBucket)
 	in.background.Go(in.runHousekeeping)
+	in.background.Go(func() { in.users.Watch(brokerOptions.Limits.Stopping, brokerOptions.Limits.Timeouts.CutOff) })
 	in.background.Go(in.recheckBucket)
 	if !o.Setup.empty() {
 		in.background.Go(in.setUp)

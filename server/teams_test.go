@@ -97,7 +97,7 @@ func TestNodeThatMissesTombstoneForgetsUser(t *testing.T) {
 	for _, user := range []string{"root", "gone"} {
 		require.NoError(t, key.AddUser(ctx, user, passwordOf(user)))
 	}
-	sleeper := auth.NewStore(s.node, t.TempDir(), n.keys, slog.New(slog.DiscardHandler))
+	sleeper := auth.NewStore(s.node, s.cluster.Alone, t.TempDir(), n.keys, slog.New(slog.DiscardHandler))
 	names := func() []string {
 		table, err := sleeper.Table(ctx, patience)
 		require.NoError(t, err)

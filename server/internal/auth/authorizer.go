@@ -28,6 +28,8 @@ type Authorizer struct {
 	// onlyRoles, unless it is empty, limits the client to what these roles allow, in addition to all other rules.
 	onlyRoles     []string
 	administrator bool
+	// statusOnly is the result of StatusOnly. If it is set, wasMonitor is the last known result of MayMonitor.
+	statusOnly, wasMonitor bool
 }
 
 var (
@@ -54,6 +56,16 @@ func (s *Store) Authorize(ctx context.Context, id *Identity) Authorizer {
 	case id.isAdminKey() && s.keys.lookupAdminKey(id.Name) != nil:
 		return All // admin.key and the cluster secrets work even if the user table is damaged
 	}
+	outdated := s.Outdated(ctx)
+	r := s.authorizeByTable(ctx, id)
+	if outdated && r.Err == nil {
+		return r.onlyStatus()
+	}
+	return r
+}
+
+// authorizeByTable returns the permissions that the newest user table in this node's log gives an identity.
+func (s *Store) authorizeByTable(ctx context.Context, id *Identity) Authorizer {
 	t, err := s.Table(ctx, CatchUpWait)
 	switch {
 	case err != nil:
@@ -343,7 +355,7 @@ func (r Authorizer) CheckAdministrator() error {
 // transactional ids of all teams. Kafka's describe permission on the cluster reveals such names too, so it is enough.
 func (r Authorizer) MayMonitor() bool {
 	hasRole := r.userHasRole(api.MonitorRole) || r.userHasRole(api.AdminRole)
-	return hasRole && r.mayUseRole(api.MonitorRole) || r.MayUseCluster(api.PermissionDescribe)
+	return hasRole && r.mayUseRole(api.MonitorRole) || r.MayUseCluster(api.PermissionDescribe) || r.wasMonitor
 }
 
 // CheckMonitor returns an error unless [Authorizer.MayMonitor].

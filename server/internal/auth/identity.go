@@ -22,10 +22,10 @@ var (
 	ErrAuthExpired = errcode.New(errcode.Unauthenticated, "authentication has expired: authenticate again")
 )
 
-// ErrReconnect replaces ErrNoAuth for a client that presented its certificate before this node knew of any users. The
-// protocol must close the connection, so that the certificate is checked in a new handshake.
+// ErrReconnect replaces ErrNoAuth for a client that presented its certificate while this node may have lacked users.
+// The protocol must close the connection, so that the certificate is checked in a new handshake.
 var ErrReconnect = errcode.New(errcode.Overloaded,
-	"this node had no users when the client showed its certificate: connect again")
+	"this node may have lacked users when the client showed its certificate: connect again")
 
 // Identity is the user or admin key that a client has authenticated as, or claims to be. The zero value is an anonymous
 // client.
@@ -35,7 +35,7 @@ type Identity struct {
 	Exists     bool             // if false, Credential is a decoy that no password matches
 	Certified  bool             // the client has shown the user's certificate, and has no Credential
 	Token      api.TokenHash    // unless it is zero, the client has shown this token, and has no Credential
-	Unchecked  bool             // anonymous, but presented a certificate before the node knew of any users
+	Unchecked  bool             // anonymous, but presented a certificate while the node may have lacked users
 	// CertificateErr says why the certificate of an anonymous client was not accepted.
 	CertificateErr error `json:"-"`
 
@@ -85,14 +85,17 @@ func (id *Identity) IsUser() bool { return !id.isAnonymous() && !id.isAdminKey()
 func (id *Identity) isAnonymous() bool { return id.Name == "" }
 
 // isAdminKey reports whether id stands for an admin key (the file admin.key or a cluster secret) instead of a user.
-func (id *Identity) isAdminKey() bool { return strings.HasPrefix(id.Name, "@") }
+func (id *Identity) isAdminKey() bool { return IsKeyName(id.Name) }
+
+// IsKeyName reports whether a client that authenticates with this name claims to have an admin key.
+func IsKeyName(name string) bool { return strings.HasPrefix(name, "@") }
 
 func (id *Identity) hasToken() bool { return id.Token != api.TokenHash{} }
 
 // noAuth returns the most specific error for an anonymous client of a server that requires authentication.
 func (id *Identity) noAuth() error {
 	if id.Unchecked {
-		// The client sent a certificate before this node knew any users. Only a new handshake can check it.
+		// The client sent a certificate that this node could not check at the time. Only a new handshake can.
 		return ErrReconnect
 	}
 	if id.CertificateErr != nil {
@@ -126,7 +129,7 @@ func (s *Store) confirmNoUsers(ctx context.Context) error {
 // Claim begins password authentication: it returns the identity, with its SCRAM credential, against which to verify a
 // client that claims this name. Mechanism 0 selects the user's first credential. The error is an [errcode.Error].
 func (s *Store) Claim(ctx context.Context, name string, m scram.Mechanism) (Identity, error) {
-	if strings.HasPrefix(name, "@") {
+	if IsKeyName(name) {
 		// Names that begin with @ stand for admin keys. An unknown one gets a decoy credential that no password
 		// matches.
 		if keyUser := s.keys.lookupAdminKey(name); keyUser != nil {

@@ -59,6 +59,7 @@ type Store struct {
 	dir         string
 	logger      *slog.Logger
 	node        *replication.Node
+	alone       func() bool
 	topicReader *statelog.Follower
 	passwords   *passwordCache
 
@@ -71,6 +72,7 @@ type Store struct {
 	// when a Raft ReadIndex request succeeds. Becoming a voter is not enough, because the entries that the node has
 	// copied may not be readable yet.
 	needsReadIndex atomic.Bool
+	outdated       atomic.Bool // see Outdated; it is cleared like needsReadIndex
 
 	// loading is held while records are read from the log, and guards the fields below.
 	loading       sync.Mutex
@@ -79,10 +81,12 @@ type Store struct {
 	failedAt      time.Time // when a failed read was last logged
 }
 
-// NewStore returns a store that reads the users from the log of node. dir is the node's data directory. NewStore must
-// be called before the node accepts connections from other nodes.
-func NewStore(node *replication.Node, dir string, keys *Keyring, logger *slog.Logger) *Store {
-	s := &Store{keys: keys, dir: dir, logger: logger, node: node, passwords: newPasswordCache()}
+// NewStore returns a store that reads the users from the log of node. alone reports whether that is the only node of
+// its cluster, and dir is its data directory. NewStore must be called before the node accepts connections from other
+// nodes.
+func NewStore(node *replication.Node, alone func() bool, dir string, keys *Keyring, logger *slog.Logger) *Store {
+	s := &Store{keys: keys, dir: dir, logger: logger, node: node, alone: alone, passwords: newPasswordCache()}
+	s.outdated.Store(!alone()) // the other nodes may have changed the users while this one was down
 	// A joining node may be missing users, so it must catch up with the leader before it checks permissions.
 	s.needsReadIndex.Store(s.joining(context.Background()))
 	s.topicReader = statelog.NewFollower(node, wire.UsersTopic, func(r *storage.Record) error {
@@ -163,6 +167,7 @@ func (s *Store) catchUp(ctx context.Context, timeout time.Duration) error {
 	if _, err := s.node.ReadIndex(ctx); err != nil {
 		return errUsersUnknown
 	}
+	s.outdated.Store(false)
 	s.needsReadIndex.Store(false)
 	return nil
 }

@@ -220,7 +220,7 @@ func (c *Caller) CheckMember() error { return c.broker.Cluster.CheckMember() }
 func (c *Caller) checkMaySeeStatus() error {
 	// c.Err is also set if the node is too far behind to determine permissions. Operators need the status of such a
 	// node, so the error counts only once the node knows that the cluster has users.
-	if c.Err != nil && c.broker.Users.AuthRequired() {
+	if c.Err != nil && !c.StatusOnly() && c.broker.Users.AuthRequired() {
 		return c.Err
 	}
 	return nil

@@ -75,9 +75,13 @@ func (c *Caller) Status() (api.Status, error) {
 }
 
 // CheckMayMonitor returns an error unless the caller may see the metrics and the whole status. Unlike
-// [auth.Authorizer.CheckMonitor], it succeeds on a joining node that has not seen any user.
+// [auth.Authorizer.CheckMonitor], it succeeds on a joining node that has not seen any user, and if the caller is a
+// monitor that is [auth.Authorizer.StatusOnly].
 func (c *Caller) CheckMayMonitor() error {
-	if c.Err != nil {
+	switch {
+	case c.StatusOnly() && c.MayMonitor():
+		return nil
+	case c.Err != nil && !c.StatusOnly():
 		return c.checkMaySeeStatus()
 	}
 	return c.CheckMonitor()

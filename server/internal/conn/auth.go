@@ -99,6 +99,7 @@ func (c *Conn) AuthCertificate() error {
 	if certificate == nil {
 		return auth.ErrNoAuth
 	}
+	c.usersOutdated = c.server.Users.Outdated(c.server.Limits.Stopping)
 	id, err := c.server.Users.Certify(c.server.Limits.Stopping, certificate)
 	if err != nil {
 		c.Warn("certificate authentication failed", "err", err)
@@ -106,6 +107,7 @@ func (c *Conn) AuthCertificate() error {
 		if errors.Is(err, errcode.Unauthenticated) {
 			// The client may still use a password. If it does not, its requests fail with this error.
 			c.Identity.CertificateErr = err
+			c.Identity.Unchecked = c.usersOutdated
 		}
 		return err
 	}
@@ -122,6 +124,7 @@ func (c *Conn) AuthToken(token string) error {
 		c.ClearIdentity()
 		c.Restrict()
 	}
+	c.usersOutdated = c.server.Users.Outdated(c.server.Limits.Stopping)
 	id, err := identifyBearer(c, token)
 	if errors.Is(err, errcode.Unauthenticated) {
 		c.server.unauthenticatedConns.failedAuthentications.Add(1)
@@ -129,15 +132,24 @@ func (c *Conn) AuthToken(token string) error {
 		c.auditFailure(byToken, "", err)
 	}
 	if err != nil {
-		return err
+		return c.retriableIfOutdated(err)
 	}
 	return c.acceptIdentity(id)
+}
+
+// retriableIfOutdated replaces the error for wrong credentials if they were checked against outdated users.
+func (c *Conn) retriableIfOutdated(err error) error {
+	if c.usersOutdated && errors.Is(err, errcode.Unauthenticated) && !errors.Is(err, auth.ErrAuthExpired) {
+		return auth.ErrCredentialsUnknown
+	}
+	return err
 }
 
 // beginAuth discards any earlier authentication, and returns the identity and credential to verify the client against.
 func (c *Conn) beginAuth(name string, mechanism scram.Mechanism) (auth.Identity, error) {
 	c.ClearIdentity()
 	c.Restrict()
+	c.usersOutdated = !auth.IsKeyName(name) && c.server.Users.Outdated(c.server.Limits.Stopping)
 	return c.server.Users.Claim(c.server.Limits.Stopping, name, mechanism)
 }
 
@@ -148,11 +160,11 @@ func (c *Conn) finishAuth(id auth.Identity, check passwordCheck) error {
 	case err != nil && id.Exists:
 		c.Warn("authentication failed", "user", id.Name)
 		c.auditFailure(byPassword, id.Name, err)
-		return err
+		return c.retriableIfOutdated(err)
 	case err != nil:
 		c.Warn("authentication failed: no such user or key") // the name may be a misplaced password
 		c.auditFailure(byPassword, "", err)
-		return err
+		return c.retriableIfOutdated(err)
 	}
 	return c.acceptIdentity(id)
 }

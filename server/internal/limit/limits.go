@@ -62,6 +62,7 @@ type Timeouts struct {
 	Page            time.Duration // for reading records into a page of the HTTP API
 	BackupIdle      time.Duration // between two reads of a snapshot, which keeps the disk space of removed segments
 	StuckWrite      time.Duration // for the disk, before the server counts as not alive
+	CutOff          time.Duration // for a leader, before a node stops trusting its users and their permissions
 }
 
 // Reached counts, for the status and the metrics, how often clients have run into each of the server's limits.
@@ -121,6 +122,7 @@ func New(p Plan) *Limits {
 			Page:            time.Second,
 			BackupIdle:      time.Minute,
 			StuckWrite:      30 * time.Second,
+			CutOff:          5 * time.Minute,
 		},
 		Requests:    NewBudget(p.Requests, p.Request),
 		Appends:     &Window{size: p.Appends, free: semaphore.NewWeighted(p.Appends)},

@@ -28,7 +28,7 @@ func (x *session) identifyCaller() error {
 	headerHash := sha256.Sum256([]byte(header)) // a token is too long to keep between requests
 	sameCredentials := x.Identity.Name != "" && headerHash == x.authorization
 	if sameCredentials {
-		if x.caller = options.Access(&x.Identity, x.Meter); x.caller.Err == nil {
+		if x.caller = options.Access(&x.Identity, x.Meter); x.caller.Err == nil || x.caller.StatusOnly() {
 			return nil
 		}
 	}
@@ -47,12 +47,11 @@ func (x *session) identifyCaller() error {
 	}
 	x.authorization = headerHash
 	x.caller = options.Access(&x.Identity, x.Meter)
+	if x.caller.StatusOnly() {
+		return nil
+	}
 	return x.caller.Err
 }
-
-// errUsersOutdated replaces status 401 with a retriable error if this node's list of users may be out of date.
-var errUsersOutdated = errcode.New(errcode.Overloaded,
-	"this node does not know these credentials, but has not caught up with a leader, so they may be new: retry, or try another node")
 
 // authenticate verifies the request's credentials. Before it rejects them, it catches up with the leader and tries
 // again if the users have changed: the client may have created its token on another node a moment ago, and would not
@@ -69,7 +68,7 @@ func (x *session) authenticate(header string) error {
 	// The client has no identity yet, so catch up without one.
 	observer := o.Access(nil, x.Meter)
 	if !observer.CatchUp() {
-		return errUsersOutdated
+		return auth.ErrCredentialsUnknown
 	}
 	if o.Users.Version() == version {
 		return err

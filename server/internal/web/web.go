@@ -229,6 +229,9 @@ func (s *Server) dispatch(x *session) {
 	}
 }
 
+// statusPaths are the URL paths that a node still serves when its users may be out of date.
+var statusPaths = []string{statusPath, nodePath, metricsPath, api.LoginPath, "/v1/cluster", "/v1/node/status"}
+
 // admit authenticates the request and reads its body. It rejects API requests (inAPI) on connections beyond
 // --max-connections, and requests for /debug/ (debug) from anyone but administrators.
 func (x *session) admit(inAPI, debug bool) error {
@@ -241,6 +244,9 @@ func (x *session) admit(inAPI, debug bool) error {
 	}
 	if err := x.identifyCaller(); err != nil {
 		return err
+	}
+	if x.caller.StatusOnly() && !slices.Contains(statusPaths, x.request.URL.Path) {
+		return x.caller.Err
 	}
 	if debug {
 		if err := x.caller.CheckAdministrator(); err != nil {

@@ -1,0 +1,64 @@
+package auth
+
+import (
+	"context"
+	"time"
+
+	"github.com/zue-log/zue/server/internal/errcode"
+)
+
+const (
+	// confirmInterval is the pause between two attempts of [Store.Watch] to catch up with the leader.
+	confirmInterval = time.Second
+	// confirmWait is how long one such attempt may take.
+	confirmWait = 5 * time.Second
+)
+
+// errOutdated is the error of an Authorizer that is [Authorizer.StatusOnly].
+var errOutdated = errcode.New(errcode.Overloaded,
+	"this node has not caught up with a leader lately, so it cannot check permissions: "+
+		"retry, try another node, or authenticate with a key")
+
+// ErrCredentialsUnknown is the retriable replacement for an authentication error, on a node whose users may be out of
+// date. Most clients give up when they are told that their credentials are wrong.
+var ErrCredentialsUnknown = errcode.New(errcode.Overloaded,
+	"this node does not know these credentials, but has not caught up with a leader, so they may be new: retry, or try another node")
+
+// Outdated reports whether the node may have missed changes of users, because it has not caught up with a leader since
+// it started, or for longer than the limit of [Store.Watch]. Such a node first tries to catch up, for up to
+// [CatchUpWait]. The result applies to a table that is read after the call.
+func (s *Store) Outdated(ctx context.Context) bool {
+	// For a joining node, Table does the waiting, and fails.
+	return s.outdated.Load() && s.mayHaveUsers() && !s.needsReadIndex.Load() && s.catchUp(ctx, CatchUpWait) != nil
+}
+
+// Watch regularly confirms that the node has all committed changes of users, until ctx ends. When that has failed for
+// longer than limit, the users are [Store.Outdated] until it succeeds again.
+func (s *Store) Watch(ctx context.Context, limit time.Duration) {
+	confirmed := time.Now()
+	for {
+		// A single server misses nothing, and must keep serving reads even if its disk has failed.
+		if !s.mayHaveUsers() || s.catchUp(ctx, confirmWait) == nil || s.alone() {
+			confirmed = time.Now()
+		} else if time.Since(confirmed) > limit && ctx.Err() == nil {
+			s.outdated.Store(true)
+		}
+		select {
+		case <-time.After(confirmInterval):
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// onlyStatus returns what remains of permissions that may be out of date.
+func (r Authorizer) onlyStatus() Authorizer {
+	limited := deny(errOutdated)
+	limited.statusOnly, limited.wasMonitor = true, r.MayMonitor()
+	return limited
+}
+
+// StatusOnly reports whether the client has authenticated with users that are [Store.Outdated]. Err is then set, and
+// all checks fail. The client may still see as much of the status as before, because operators need that most during
+// an outage.
+func (r Authorizer) StatusOnly() bool { return r.statusOnly }
