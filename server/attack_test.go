@@ -138,6 +138,7 @@ func TestUsersSurviveCleaning(t *testing.T) {
 			require.NoError(t, os.RemoveAll(n.dir))
 		}
 		n.start()
+		c.eventually("readiness", n.Ready)
 		c.eventually("authentication", func() error {
 			return wire.Authenticate(dial(t, n.addr), "reader", passwordOf("reader"))
 		})

@@ -8,6 +8,7 @@ import (
 	"net/http"
 	"path/filepath"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -18,6 +19,7 @@ import (
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/server/internal/auth"
 	"github.com/zue-log/zue/server/internal/broker"
 )
 
@@ -109,6 +111,10 @@ func TestRestartedNodeThatMissedFirstUserIsNotOpen(t *testing.T) {
 	p.send(wire.ReadRequest{})
 	p.refused(wire.CodeOverloaded)
 	newAPI(t, late.addr).want(http.StatusServiceUnavailable, "GET /v1/topics/default/records?stale=true", "")
+	newAPI(t, late.addr).want(http.StatusOK, "GET /metrics", "")
+
+	// The node polls the others with its own secret, and must not pass on what they hide from anonymous clients.
+	require.False(t, late.current.users.Authorize(t.Context(), new(auth.Identity)).MayMonitor())
 }
 
 // The last node of a cluster stops serving its users after a while, but operators can still diagnose the outage, and
@@ -116,7 +122,7 @@ func TestRestartedNodeThatMissedFirstUserIsNotOpen(t *testing.T) {
 func TestCutOffNodeServesOnlyItsStatus(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
-	c := startSecure(t, 3, false, func(o *broker.Options) { o.Limits.Timeouts.CutOff = 0 })
+	c := startSecure(t, 3, false, func(o *broker.Options) { o.Limits.Timeouts.CutOff = 5 * time.Second })
 	require.NoError(t, c.root.AssignRole(ctx, "writer", api.MonitorRole))
 	last, root := c.led, c.connectAs(c.led, "root")
 	for _, n := range c.followers(last) {
@@ -132,6 +138,7 @@ func TestCutOffNodeServesOnlyItsStatus(t *testing.T) {
 	})
 	root.send(wire.ReadRequest{})
 	require.Contains(t, root.refused(wire.CodeOverloaded), "cannot check permissions")
+	last.awaitLogged("this node refuses its users")
 
 	for _, path := range []string{"/status", "/metrics", "/v1/cluster", "/v1/node/status"} {
 		a.as("writer").want(http.StatusOK, "GET "+path, "")

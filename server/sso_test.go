@@ -78,6 +78,7 @@ func TestSSOInCluster(t *testing.T) {
 	led.start()
 	c.whole(c.leader().Status().EndOffset)
 	for _, n := range c.nodes {
+		c.eventually("readiness", n.Ready)
 		native := connect(t, n.addr, withToken(token))
 		_, err := native.Append(ctx, nil, []byte("native"))
 		require.NoError(t, err)

@@ -59,7 +59,7 @@ func (s *Store) Authorize(ctx context.Context, id *Identity) Authorizer {
 	outdated := s.Outdated(ctx)
 	r := s.authorizeByTable(ctx, id)
 	if outdated && r.Err == nil {
-		return r.onlyStatus()
+		return s.onlyStatus(r)
 	}
 	return r
 }

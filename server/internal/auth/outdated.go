@@ -37,11 +37,15 @@ func (s *Store) Outdated(ctx context.Context) bool {
 func (s *Store) Watch(ctx context.Context, limit time.Duration) {
 	confirmed := time.Now()
 	for {
+		// Check before the attempt, in case the process was frozen. The monotonic clock stops while a host is suspended.
+		unconfirmed := max(time.Since(confirmed), time.Since(confirmed.Round(0)))
 		// A single server misses nothing, and must keep serving reads even if its disk has failed.
-		if !s.mayHaveUsers() || s.catchUp(ctx, confirmWait) == nil || s.alone() {
+		if unconfirmed > limit && s.mayHaveUsers() && !s.alone() && !s.outdated.Swap(true) {
+			s.logger.Warn("this node refuses its users until it has caught up with a leader",
+				"last_caught_up", confirmed)
+		}
+		if !s.mayHaveUsers() || s.catchUp(ctx, confirmWait) == nil {
 			confirmed = time.Now()
-		} else if time.Since(confirmed) > limit && ctx.Err() == nil {
-			s.outdated.Store(true)
 		}
 		select {
 		case <-time.After(confirmInterval):
@@ -51,10 +55,19 @@ func (s *Store) Watch(ctx context.Context, limit time.Duration) {
 	}
 }
 
+// Confirm tells the store that a read index request has just succeeded, so that the node has all committed changes of
+// users.
+func (s *Store) Confirm() {
+	s.outdated.Store(false)
+	s.needsReadIndex.Store(false)
+}
+
 // onlyStatus returns what remains of permissions that may be out of date.
-func (r Authorizer) onlyStatus() Authorizer {
+func (s *Store) onlyStatus(r Authorizer) Authorizer {
 	limited := deny(errOutdated)
-	limited.statusOnly, limited.wasMonitor = true, r.MayMonitor()
+	limited.statusOnly = true
+	// A node without users may have missed the first one. It must not show the whole status of the other nodes.
+	limited.wasMonitor = r.MayMonitor() && s.authRequired.Load()
 	return limited
 }
 

@@ -167,8 +167,7 @@ func (s *Store) catchUp(ctx context.Context, timeout time.Duration) error {
 	if _, err := s.node.ReadIndex(ctx); err != nil {
 		return errUsersUnknown
 	}
-	s.outdated.Store(false)
-	s.needsReadIndex.Store(false)
+	s.Confirm()
 	return nil
 }
 

@@ -78,11 +78,8 @@ func (c *Caller) Status() (api.Status, error) {
 // [auth.Authorizer.CheckMonitor], it succeeds on a joining node that has not seen any user, and if the caller is a
 // monitor that is [auth.Authorizer.StatusOnly].
 func (c *Caller) CheckMayMonitor() error {
-	switch {
-	case c.StatusOnly() && c.MayMonitor():
+	if c.MayMonitor() || c.Err != nil && !c.broker.Users.AuthRequired() {
 		return nil
-	case c.Err != nil && !c.StatusOnly():
-		return c.checkMaySeeStatus()
 	}
 	return c.CheckMonitor()
 }
@@ -336,7 +333,9 @@ func (b *Broker) Health(ready bool) []Check {
 	}
 	checks = append(checks, Check{"leader", err})
 	if err == nil {
-		_, err = b.Node.ReadIndex(ctx)
+		if _, err = b.Node.ReadIndex(ctx); err == nil {
+			b.Users.Confirm() // a node that is ready must not refuse its users
+		}
 		if errors.Is(err, context.DeadlineExceeded) || errors.Is(err, core.ErrNoLeader) {
 			err = errors.New("this node is missing records that others have, or cannot reach the leader")
 		}

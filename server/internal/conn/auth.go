@@ -17,10 +17,16 @@ var errUserConnections = errcode.New(errcode.Overloaded,
 // AnyMechanism lets the server choose a SCRAM mechanism for which the user has a credential.
 const AnyMechanism scram.Mechanism = 0
 
+// claim is the identity that a client says it has, with the credential to verify it against.
+type claim struct {
+	id       auth.Identity
+	outdated bool // the credential comes from users that are [auth.Store.Outdated]
+}
+
 // scramAuth is the state of a SCRAM exchange between the client's first and final messages.
 type scramAuth struct {
 	*scram.Server
-	claimed auth.Identity
+	claimed claim
 }
 
 // Unauthenticated reports whether the client still has to authenticate. Until then, its requests are limited to
@@ -57,13 +63,15 @@ func (c *Conn) CountRequest() error {
 
 // AuthPlain authenticates with a password that the client has sent. The error is an [errcode.Error].
 func (c *Conn) AuthPlain(name, password string) error {
-	id, err := c.beginAuth(name, AnyMechanism)
+	claimed, err := c.beginAuth(name, AnyMechanism)
 	if err != nil {
 		return err
 	}
 	// finishAuth slows down password guessing. Even the look-up in the cache of known passwords runs inside it, or an
 	// attacker could test guesses against the cache without the delay.
-	return c.finishAuth(id, func() (auth.GuessHash, bool) { return c.server.Users.CheckPassword(&id, password) })
+	return c.finishAuth(claimed, func() (auth.GuessHash, bool) {
+		return c.server.Users.CheckPassword(&claimed.id, password)
+	})
 }
 
 // AuthSCRAM handles the client's next SCRAM message. It returns the response, and whether the client must send another
@@ -89,7 +97,7 @@ func (c *Conn) AuthSCRAM(mechanism scram.Mechanism, message string) (response st
 		return "", false, err
 	}
 	c.scram = exchange
-	return exchange.Challenge(exchange.claimed.Credential, mechanism == AnyMechanism), true, nil
+	return exchange.Challenge(exchange.claimed.id.Credential, mechanism == AnyMechanism), true, nil
 }
 
 // AuthCertificate authenticates with the certificate of the TLS handshake. The error is an [errcode.Error], of kind
@@ -99,7 +107,7 @@ func (c *Conn) AuthCertificate() error {
 	if certificate == nil {
 		return auth.ErrNoAuth
 	}
-	c.usersOutdated = c.server.Users.Outdated(c.server.Limits.Stopping)
+	outdated := c.server.Users.Outdated(c.server.Limits.Stopping)
 	id, err := c.server.Users.Certify(c.server.Limits.Stopping, certificate)
 	if err != nil {
 		c.Warn("certificate authentication failed", "err", err)
@@ -107,7 +115,7 @@ func (c *Conn) AuthCertificate() error {
 		if errors.Is(err, errcode.Unauthenticated) {
 			// The client may still use a password. If it does not, its requests fail with this error.
 			c.Identity.CertificateErr = err
-			c.Identity.Unchecked = c.usersOutdated
+			c.Identity.Unchecked = outdated
 		}
 		return err
 	}
@@ -124,7 +132,7 @@ func (c *Conn) AuthToken(token string) error {
 		c.ClearIdentity()
 		c.Restrict()
 	}
-	c.usersOutdated = c.server.Users.Outdated(c.server.Limits.Stopping)
+	outdated := c.server.Users.Outdated(c.server.Limits.Stopping)
 	id, err := identifyBearer(c, token)
 	if errors.Is(err, errcode.Unauthenticated) {
 		c.server.unauthenticatedConns.failedAuthentications.Add(1)
@@ -132,39 +140,41 @@ func (c *Conn) AuthToken(token string) error {
 		c.auditFailure(byToken, "", err)
 	}
 	if err != nil {
-		return c.retriableIfOutdated(err)
+		return retriableIfOutdated(err, outdated)
 	}
 	return c.acceptIdentity(id)
 }
 
 // retriableIfOutdated replaces the error for wrong credentials if they were checked against outdated users.
-func (c *Conn) retriableIfOutdated(err error) error {
-	if c.usersOutdated && errors.Is(err, errcode.Unauthenticated) && !errors.Is(err, auth.ErrAuthExpired) {
+func retriableIfOutdated(err error, outdated bool) error {
+	if outdated && errors.Is(err, errcode.Unauthenticated) && !errors.Is(err, auth.ErrAuthExpired) {
 		return auth.ErrCredentialsUnknown
 	}
 	return err
 }
 
 // beginAuth discards any earlier authentication, and returns the identity and credential to verify the client against.
-func (c *Conn) beginAuth(name string, mechanism scram.Mechanism) (auth.Identity, error) {
+func (c *Conn) beginAuth(name string, mechanism scram.Mechanism) (claim, error) {
 	c.ClearIdentity()
 	c.Restrict()
-	c.usersOutdated = !auth.IsKeyName(name) && c.server.Users.Outdated(c.server.Limits.Stopping)
-	return c.server.Users.Claim(c.server.Limits.Stopping, name, mechanism)
+	outdated := !auth.IsKeyName(name) && c.server.Users.Outdated(c.server.Limits.Stopping)
+	id, err := c.server.Users.Claim(c.server.Limits.Stopping, name, mechanism)
+	return claim{id, outdated}, err
 }
 
-// finishAuth runs a throttled password check, and authenticates the connection as id if the check succeeds.
-func (c *Conn) finishAuth(id auth.Identity, check passwordCheck) error {
+// finishAuth runs a throttled password check, and authenticates the connection as claimed if the check succeeds.
+func (c *Conn) finishAuth(claimed claim, check passwordCheck) error {
+	id := claimed.id
 	err := c.server.unauthenticatedConns.checkPassword(c.authCtx, c.socket, id.Name, check)
 	switch {
 	case err != nil && id.Exists:
 		c.Warn("authentication failed", "user", id.Name)
 		c.auditFailure(byPassword, id.Name, err)
-		return c.retriableIfOutdated(err)
+		return retriableIfOutdated(err, claimed.outdated)
 	case err != nil:
 		c.Warn("authentication failed: no such user or key") // the name may be a misplaced password
 		c.auditFailure(byPassword, "", err)
-		return c.retriableIfOutdated(err)
+		return retriableIfOutdated(err, claimed.outdated)
 	}
 	return c.acceptIdentity(id)
 }

@@ -68,7 +68,6 @@ type Conn struct {
 	authCtx                 context.Context
 	unauthenticatedRequests int // since authCtx was set
 	scram                   *scramAuth
-	usersOutdated           bool        // when the current attempt to authenticate began: see auth.Store.Outdated
 	expiry                  *time.Timer // closes the connection after Identity.Expires; may be nil
 }
 
