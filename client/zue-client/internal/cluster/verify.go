@@ -159,6 +159,9 @@ func (a *app) compare(ctx context.Context, s cli.Server, from, to uint64) (*stat
 	if err == nil && !v.foundDifference() && v.From < v.hashedFrom {
 		err = a.compareRecords(ctx, v)
 	}
+	if err == nil && !v.foundDifference() && v.From == v.To {
+		err = fmt.Errorf("nothing to compare: the records before global offset %d have moved to tiered storage", v.To)
+	}
 	v.Same = err == nil && !v.foundDifference()
 	return poll, v, err
 }
@@ -171,18 +174,24 @@ func (v *verification) foundDifference() bool { return v.Offset != nil }
 // themselves must be read.
 func (v *verification) narrowToComparable(nodes []*api.Status) {
 	lowestLogStart := uint64(math.MaxUint64)
-	var tieredEnd uint64 // the offset after the last record in tiered storage
+	var highestTieredEnd uint64
 	for _, node := range nodes {
 		lowestLogStart = min(lowestLogStart, node.FirstOffset)
 		v.To = min(v.To, node.CommittedOffset)
 		v.hashedFrom = max(v.hashedFrom, node.FirstOffset, node.FirstHashOffset)
-		if node.Bucket != nil {
-			tieredEnd = max(tieredEnd, node.Bucket.Tier.EndOffset)
-		}
+		highestTieredEnd = max(highestTieredEnd, tieredEnd(node.Bucket))
 	}
-	// Records can be read only from tieredEnd on, so start where either records or hashes become available.
-	v.From = max(v.From, lowestLogStart, min(tieredEnd, v.hashedFrom))
+	// Records can be read only after the tiered ones, so start where either records or hashes become available.
+	v.From = max(v.From, lowestLogStart, min(highestTieredEnd, v.hashedFrom))
 	v.hashedFrom = min(max(v.hashedFrom, v.From), v.To)
+}
+
+// tieredEnd returns the global offset after the last record that a node has moved to tiered storage, or 0.
+func tieredEnd(bucket *api.BucketStatus) uint64 {
+	if bucket == nil {
+		return 0
+	}
+	return bucket.Tier.EndOffset
 }
 
 // compareHashes finds the first offset in [v.hashedFrom, v.To) at which the nodes' logs differ, if there is one, and

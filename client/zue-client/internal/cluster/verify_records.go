@@ -185,11 +185,34 @@ func (c *comparison) compare(ctx context.Context, holders []*logReader) error {
 		c.mismatch = new(c.describe(holders))
 		return nil
 	}
-	if len(holders) == len(c.Nodes) {
+	offset := holders[0].offset
+	if len(holders) == len(c.Nodes) || offset < c.From {
 		return nil
 	}
 	c.Removed++
-	return c.checkMissingRecord(ctx, holders)
+	if err := c.checkMissingRecord(ctx, holders); err != nil || c.mismatch == nil {
+		return err
+	}
+	err := c.skipTiered(ctx)
+	if offset < c.From {
+		c.mismatch = nil
+	}
+	return err
+}
+
+// skipTiered moves c.From past the records that have gone to tiered storage since the comparison began. A node's reader
+// skips all records before them, so they only seem to be missing there.
+func (c *comparison) skipTiered(ctx context.Context) error {
+	for i, cl := range c.clients {
+		st, err := cl.Status(c.app.Limit(ctx))
+		if err != nil {
+			return fmt.Errorf("node %d: %w", c.Nodes[i], err)
+		}
+		if from := min(tieredEnd(st.Bucket), c.hashedFrom); from > c.From {
+			c.From, c.Removed = from, 0
+		}
+	}
+	return nil
 }
 
 // checkMissingRecord checks whether retention or compaction explains why only some nodes have a record. holders are the
@@ -291,8 +314,17 @@ func (c *comparison) findOverwrites(ctx context.Context) error {
 		}
 		from = end
 	}
+	if len(c.suspects) == 0 {
+		return nil
+	}
+	if err := c.skipTiered(ctx); err != nil {
+		return err
+	}
 	clear(c.topics) // the suspects may have expired, or their topics may have been deleted
 	for key, d := range c.suspects {
+		if d.offset < c.From {
+			continue
+		}
 		r := d.records[slices.IndexFunc(d.records, func(r nodeRecord) bool { return !r.Missing })]
 		topic, err := c.topic(ctx, r.Topic)
 		if err != nil {
