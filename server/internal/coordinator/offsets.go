@@ -247,7 +247,7 @@ func (c *Coordinator) FetchAll(
 	}
 	caller.BeginFiltering()
 	defer caller.EndFiltering()
-	for _, p := range slices.SortedFunc(maps.Keys(all), comparePartitions) {
+	for _, p := range slices.SortedFunc(maps.Keys(all), groups.Partition.Compare) {
 		ref := broker.Named(p.Topic, p.Index)
 		// A partition's number is unique in the cluster. If it has changed, the topic was deleted and created again,
 		// and the offset belongs to the old topic.
@@ -256,10 +256,6 @@ func (c *Coordinator) FetchAll(
 		}
 	}
 	return offsets, nil, nil
-}
-
-func comparePartitions(a, b groups.Partition) int {
-	return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Index, b.Index))
 }
 
 // Delete deletes a group without members, and its offsets. It requires delete permission on the group.
@@ -353,7 +349,7 @@ func (c *Coordinator) DeleteOffsets(caller *broker.Caller, group string, offsets
 			partitions = append(partitions, offsets[i].partition())
 		}
 	}
-	slices.SortFunc(partitions, comparePartitions)
+	slices.SortFunc(partitions, groups.Partition.Compare)
 	partitions = slices.Compact(partitions)
 	if err := caller.CheckGroup(api.PermissionDelete, group); err != nil {
 		return err

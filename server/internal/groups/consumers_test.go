@@ -1,7 +1,6 @@
 package groups
 
 import (
-	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -384,9 +383,7 @@ func TestOffsetsOfConsumersExpire(t *testing.T) {
 	a, read, unread := s.reader("a"), Partition{Topic: "t"}, Partition{Topic: "unread"}
 	expired := func(at time.Duration) []Partition {
 		s.SetClock(s.now, at.Milliseconds(), at.Milliseconds())
-		return slices.SortedFunc(slices.Values(s.Expired(s.now, "g", func(uint32) bool { return false })), func(a, b Partition) int {
-			return cmp.Compare(a.Topic, b.Topic)
-		})
+		return s.Expired(s.now, "g", func(uint32) bool { return false })
 	}
 	settle(a)
 	expired(time.Second)

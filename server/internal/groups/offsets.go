@@ -1,6 +1,8 @@
 package groups
 
 import (
+	"cmp"
+	"maps"
 	"slices"
 	"time"
 	"unicode/utf16"
@@ -31,6 +33,11 @@ type Partition struct {
 	// Number identifies the partition in the whole cluster. A recreated topic gets higher numbers, so the offsets that
 	// were committed for the deleted topic do not apply to it.
 	Number uint32
+}
+
+// Compare orders partitions by topic, and then by index.
+func (p Partition) Compare(q Partition) int {
+	return cmp.Or(cmp.Compare(p.Topic, q.Topic), cmp.Compare(p.Index, q.Index))
 }
 
 // Offset is an offset that a group has committed.
@@ -219,7 +226,8 @@ func (m *Machine) Commit(now time.Time, group string, r *CommitRequest) (c state
 	}
 	m.scheduleSave(now, group)
 	stored := m.stored(group)
-	for p := range r.Offsets {
+	// Map order is random, but a simulation must be repeatable.
+	for _, p := range slices.SortedFunc(maps.Keys(r.Offsets), Partition.Compare) {
 		// A recreated topic has higher partition numbers. Never replace its offset with one for the deleted topic.
 		if stored[p.name()].partitionNumber <= p.Number {
 			c.Records = append(c.Records, r.record(group, p, now, m.clock.latest(now)))
@@ -292,7 +300,7 @@ func (m *Machine) Delete(
 
 // Expired returns the partitions in which a group's offset can be removed, because the partition was deleted or the
 // offset's retention has ended. As in Kafka, retention does not end during a rebalance, or while a member may need the
-// offset.
+// offset. The result is sorted, so that simulations are repeatable.
 func (m *Machine) Expired(now time.Time, group string, deleted func(partition uint32) bool) (expired []Partition) {
 	g := m.offsets[group]
 	if g == nil {
@@ -315,12 +323,13 @@ func (m *Machine) Expired(now time.Time, group string, deleted func(partition ui
 		}
 	}
 	rebalancing := state != Empty && state != Stable
-	if len(old) == 0 || rebalancing {
-		return expired
+	if len(old) > 0 && !rebalancing {
+		subscribed, err := m.Subscribed(group, old)
+		needed := func(p Partition) bool { return err != nil || subscribed[p.Topic] }
+		expired = append(expired, slices.DeleteFunc(old, needed)...)
 	}
-	subscribed, err := m.Subscribed(group, old)
-	needed := func(p Partition) bool { return err != nil || subscribed[p.Topic] }
-	return append(expired, slices.DeleteFunc(old, needed)...)
+	slices.SortFunc(expired, Partition.Compare)
+	return expired
 }
 
 // capTimestamps moves the timestamps that lie in the future back to nowMillis, so that the group's offsets can expire.

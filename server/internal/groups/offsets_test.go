@@ -5,7 +5,10 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/zue-log/zue/replication/statelog"
 )
 
 // Offsets expire by the clock of a majority, and the next machine knows when the last member has gone.
@@ -91,5 +94,28 @@ func TestTopicCreatedAgain(t *testing.T) {
 		c.Delete(false, old)
 		require.Empty(t, c.expired(0))
 		require.Equal(t, map[Partition]Offset{successor: {Next: 1}}, c.next().machine.Offsets("g"))
+	})
+}
+
+// The order of the records in the log must not depend on the order of a map, or a simulation could not be repeated.
+func TestOffsetsAreCommittedAndExpiredInOrder(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCoordinator(t)
+		c.expired(time.Hour)
+		r := &CommitRequest{Sender: Sender{Generation: -1}, Offsets: map[Partition]Offset{}}
+		var want []Partition
+		for number := uint32(10); number < 50; number++ {
+			want = append(want, partition(number))
+			r.Offsets[partition(number)] = Offset{Next: 1}
+		}
+		c.write(func(m *Machine, now time.Time) statelog.Change {
+			change, err := m.Commit(now, "g", r)
+			assert.NoError(t, err)
+			for i, p := range want {
+				assert.Equal(t, OffsetKey("g", p), change.Records[i].Key)
+			}
+			return change
+		})
+		require.Equal(t, want, c.expired(10*time.Hour))
 	})
 }
