@@ -28,8 +28,8 @@ type Authorizer struct {
 	// onlyRoles, unless it is empty, limits the client to what these roles allow, in addition to all other rules.
 	onlyRoles     []string
 	administrator bool
-	// statusOnly is the result of StatusOnly. If it is set, wasMonitor is the last known result of MayMonitor.
-	statusOnly, wasMonitor bool
+	// wasMonitor is the last known result of MayMonitor. It is only set if StatusOnly is true.
+	wasMonitor bool
 }
 
 var (

@@ -22,10 +22,10 @@ var (
 	ErrAuthExpired = errcode.New(errcode.Unauthenticated, "authentication has expired: authenticate again")
 )
 
-// ErrReconnect replaces ErrNoAuth for a client that presented its certificate while this node may have lacked users.
+// ErrReconnect replaces ErrNoAuth for a client that presented its certificate while the users may have been outdated.
 // The protocol must close the connection, so that the certificate is checked in a new handshake.
 var ErrReconnect = errcode.New(errcode.Overloaded,
-	"this node may have lacked users when the client showed its certificate: connect again")
+	"this node's list of users may have been outdated when the client presented its certificate: connect again")
 
 // Identity is the user or admin key that a client has authenticated as, or claims to be. The zero value is an anonymous
 // client.

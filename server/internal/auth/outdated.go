@@ -65,7 +65,6 @@ func (s *Store) Confirm() {
 // onlyStatus returns what remains of permissions that may be out of date.
 func (s *Store) onlyStatus(r Authorizer) Authorizer {
 	limited := deny(errOutdated)
-	limited.statusOnly = true
 	// A node without users may have missed the first one. It must not show the whole status of the other nodes.
 	limited.wasMonitor = r.MayMonitor() && s.authRequired.Load()
 	return limited
@@ -74,4 +73,4 @@ func (s *Store) onlyStatus(r Authorizer) Authorizer {
 // StatusOnly reports whether the client has authenticated with users that are [Store.Outdated]. Err is then set, and
 // all checks fail. The client may still see as much of the status as before, because operators need that most during
 // an outage.
-func (r Authorizer) StatusOnly() bool { return r.statusOnly }
+func (r Authorizer) StatusOnly() bool { return r.Err == errOutdated }
