@@ -13,6 +13,7 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"syscall"
 
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/scram"
@@ -138,13 +139,24 @@ func (k *Keyring) Reload(logger *slog.Logger) (distrust bool) {
 // WriteAdminKey writes AdminKeyFile. Only the server's own user can read it.
 func (k *Keyring) WriteAdminKey(dir string) error {
 	path := filepath.Join(dir, AdminKeyFile)
-	_ = os.Remove(path) // an old file may have other permissions; if it stays, OpenFile fails
-	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+	// Overwrite the old file in place if possible, because a full disk has no block for a new one.
+	flags := os.O_WRONLY | syscall.O_NOFOLLOW
+	if !isPrivateFile(path) {
+		_ = os.Remove(path) // if it stays, OpenFile fails
+		flags |= os.O_CREATE | os.O_EXCL
+	}
+	f, err := os.OpenFile(path, flags, 0o600)
 	if err != nil {
 		return err
 	}
-	_, err = f.WriteString(k.adminKey + "\n")
-	return errors.Join(err, f.Close())
+	n, err := f.WriteString(k.adminKey + "\n")
+	return errors.Join(err, f.Truncate(int64(n)), f.Close())
+}
+
+// isPrivateFile reports whether path is a regular file that only this process's user can read and write.
+func isPrivateFile(path string) bool {
+	info, err := os.Lstat(path)
+	return err == nil && info.Mode() == 0o600 && int(info.Sys().(*syscall.Stat_t).Uid) == os.Geteuid()
 }
 
 // Describe adds the TLS mode, certificate expiry and identifiers of the cluster secrets to a status.
