@@ -86,3 +86,11 @@ require (
 	golang.org/x/net v0.63.0 // indirect
 	golang.org/x/text v0.44.0 // indirect
 )
+
+// In this repository the libraries are built as they stand, whatever version they
+// have.
+replace (
+	github.com/zue-log/zue/net => ./net
+	github.com/zue-log/zue/replication => ./replication
+	github.com/zue-log/zue/storage => ./storage
+)

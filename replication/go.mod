@@ -21,3 +21,7 @@ require (
 	go.yaml.in/yaml/v3 v3.0.5 // indirect
 	golang.org/x/sys v0.50.0 // indirect
 )
+
+// In this repository the libraries are built as they stand, whatever version they
+// have.
+replace github.com/zue-log/zue/storage => ../storage
