@@ -22,8 +22,8 @@ var (
 	ErrAuthExpired = errcode.New(errcode.Unauthenticated, "authentication has expired: authenticate again")
 )
 
-// ErrReconnect replaces ErrNoAuth for a client that presented its certificate while the users may have been outdated.
-// The protocol must close the connection, so that the certificate is checked in a new handshake.
+// ErrReconnect replaces ErrNoAuth for a client that presented its certificate while this node's list of users may have
+// been outdated. The protocol must close the connection, so that the certificate is checked in a new handshake.
 var ErrReconnect = errcode.New(errcode.Overloaded,
 	"this node's list of users may have been outdated when the client presented its certificate: connect again")
 

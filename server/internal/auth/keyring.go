@@ -139,7 +139,8 @@ func (k *Keyring) Reload(logger *slog.Logger) (distrust bool) {
 // WriteAdminKey writes AdminKeyFile. Only the server's own user can read it.
 func (k *Keyring) WriteAdminKey(dir string) error {
 	path := filepath.Join(dir, AdminKeyFile)
-	// Overwrite the old file in place if possible, because a full disk has no block for a new one.
+	// Overwrite the old file in place, because a full disk may have no block for a new one. But replace the file if
+	// another user could have opened it, because that user could then read the new key.
 	flags := os.O_WRONLY | syscall.O_NOFOLLOW
 	if !isPrivateFile(path) {
 		_ = os.Remove(path) // if it stays, OpenFile fails
@@ -149,8 +150,9 @@ func (k *Keyring) WriteAdminKey(dir string) error {
 	if err != nil {
 		return err
 	}
-	n, err := f.WriteString(k.adminKey + "\n")
-	return errors.Join(err, f.Truncate(int64(n)), f.Close())
+	written, writeErr := f.WriteString(k.adminKey + "\n")
+	truncateErr := f.Truncate(int64(written)) // the old contents may be longer
+	return errors.Join(writeErr, truncateErr, f.Close())
 }
 
 // isPrivateFile reports whether path is a regular file that only this process's user can read and write.
