@@ -12,7 +12,7 @@ part_lint() {
     step modules_are_tidy
     step modules_build_alone
     step go vet -tags $suite_tags "${packages[@]}"
-    step go vet -tags level2,planted ./replication/... ./server/sim
+    step go vet -tags nextlevel,planted ./replication/... ./server/sim
     step go run $staticcheck -tags $suite_tags "${packages[@]}"
     step in_release_module vet .
     step in_release_module run $staticcheck .
@@ -32,7 +32,7 @@ part_tests() {
 }
 
 part_seeds() {
-    step go run -tags level2 ./tools/sim --seed "$ZUE_FIRST_SEED" --seeds 150
+    step go run ./tools/sim --seed "$ZUE_FIRST_SEED" --seeds 150
 }
 
 # Prints the files that match the patterns, including new ones that git does not track yet.
@@ -57,7 +57,7 @@ formatted() {
 build_tags_are_known() {
     local lines
     # shellcheck disable=SC2016 # awk expands these
-    lines=$(source_files '*_test.go' | xargs awk -v slow="^//go:build (${suite_tags//,/|}|level2|planted)\$" '
+    lines=$(source_files '*_test.go' | xargs awk -v slow="^//go:build (${suite_tags//,/|}|planted)\$" '
         FNR == 1 { tagged = 0 }
         $0 ~ slow { tagged = 1; next }
         /^\/\/go:build/ && !/^\/\/go:build (cgo|linux|unix)$/ || tagged && /^func (Fuzz|Example)/ { print FILENAME ": " $0 }')

@@ -52,7 +52,6 @@ suite_faults() {
     step install_seaweedfs
     step install_azurite
     step tagged_root_tests faults -parallel 3
-    step tagged_tests level2
 }
 
 # It builds earlier releases, so the clone must not be shallow.

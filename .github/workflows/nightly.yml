@@ -22,7 +22,7 @@ jobs:
           persist-credentials: false
       - uses: ./.github/actions/setup
       # Each night has new seeds, even if the commit is the same.
-      - run: go run -tags level2 ./tools/sim --seed "$(date +%s)00000" --seeds 20000
+      - run: go run ./tools/sim --seed "$(date +%s)00000" --seeds 20000
 
   vulnerabilities:
     runs-on: ubuntu-24.04

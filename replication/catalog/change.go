@@ -75,7 +75,7 @@ func CheckName(name string) error {
 	for i := range len(name) {
 		switch c := name[i]; {
 		case 'a' <= c && c <= 'z', 'A' <= c && c <= 'Z', '0' <= c && c <= '9', c == '.', c == '_', c == '-':
-		case strings.IndexByte(level2Characters, c) >= 0: // the list is empty, except in builds for upgrade tests
+		case strings.IndexByte(nextLevelCharacters, c) >= 0: // the list is empty, except with the build tag nextlevel
 		default:
 			return fmt.Errorf("%w: name %q: only a-z, A-Z, 0-9, '.', '_' and '-' are allowed", ErrInvalid, name)
 		}
@@ -228,9 +228,9 @@ func (s *tables) topicToChange(ch *Change, view views) (partitions []uint32, err
 	if err := CheckName(ch.Name); err != nil {
 		return nil, err
 	}
-	// Some characters need format level 2. A format level is like Kafka's metadata.version.
-	if strings.ContainsAny(ch.Name, level2Characters) {
-		if err := s.log.state.committed.level.Require(2, "this name"); err != nil {
+	// Some characters need the format level (like Kafka's metadata.version) that the build tag nextlevel adds.
+	if strings.ContainsAny(ch.Name, nextLevelCharacters) {
+		if err := s.log.state.committed.level.Require(latestLevel+1, "this name"); err != nil {
 			return nil, fmt.Errorf("%w: %q: %w", ErrInvalid, ch.Name, err)
 		}
 	}

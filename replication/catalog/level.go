@@ -12,6 +12,12 @@ type Level uint8
 // FirstLevel is the format level of a log in which no entry declares a level. Release 0.9 knows only this one.
 const FirstLevel Level = 1
 
+// StandbyLevel is the format level that a cluster needs in order to have standbys.
+const StandbyLevel Level = 2
+
+// latestLevel is the highest real format level. It equals [MaxLevel], except with the build tag nextlevel.
+const latestLevel = StandbyLevel
+
 var (
 	// ErrNewerFormat is wrapped by errors about a log that this program cannot read. The log is not damaged.
 	ErrNewerFormat = errors.New("install a newer program")

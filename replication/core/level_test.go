@@ -1,5 +1,3 @@
-//go:build level2
-
 package core_test
 
 import (

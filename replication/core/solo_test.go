@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/raft/v3/raftpb"
 
+	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/replication/rebuild"
 	"github.com/zue-log/zue/storage"
@@ -45,6 +46,9 @@ func (n *testNode) convert() {
 	n.t.Helper()
 	o := rebuild.Options{FS: n.disk, Executor: executor.NewManual(n.now), SegmentBytes: storage.MinSegmentBytes}
 	require.NoError(n.t, rebuild.Convert(n.t.Context(), "log", "log/old/library", o))
+	// The converted log has the highest format level, but by default the nodes of these tests support only the first.
+	n.maxLevel = catalog.MaxLevel
+	n.newNodesLevel = catalog.MaxLevel
 }
 
 // stop stops the node cleanly.

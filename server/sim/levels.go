@@ -18,8 +18,6 @@ import (
 //     still be downgraded.
 //   - A node saves a level in its state file before it writes an entry of that level.
 //   - A node never applies a level that its version does not support.
-//
-// As long as Zue has only one level, all of this needs the build tag level2, which adds a second one.
 
 // version describes which version of Zue is installed on a node.
 type version struct {

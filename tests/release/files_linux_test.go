@@ -50,7 +50,7 @@ func TestReproducible(t *testing.T) {
 	t.Parallel()
 	sh := cloneWorkTree(t, "077")
 	sh.env = append(sh.env, "TZ=Pacific/Kiritimati", "LC_ALL=C.UTF-8", "SOURCE_DATE_EPOCH=1", "TMPDIR="+t.TempDir(),
-		"GOFLAGS=-tags=level2", "GOARM64=v8.2", "CGO_CFLAGS=-O0")
+		"GOFLAGS=-tags=nextlevel", "GOARM64=v8.2", "CGO_CFLAGS=-O0")
 	sh.run("umask 077 && tools/release")
 	want := read(t, dist, "SHA256SUMS")
 	require.Equal(t, want, read(t, sh.dir, "dist/SHA256SUMS"))

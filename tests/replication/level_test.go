@@ -14,16 +14,24 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/tests/harness"
 )
 
-// tooOld is what a program of level 1 says about a log of level 2.
-const tooOld = "format level 2, but this program knows only levels up to 1: install a newer program"
+// The highest format levels of the ordinary zue-server, which is the old program in these tests, and of the newer one.
+const (
+	oldLevel = uint8(catalog.MaxLevel)
+	newLevel = oldLevel + 1
+)
 
-// level2Server builds a zue-server that knows format level 2, and returns its path.
-func level2Server(t *testing.T) string {
+// tooOld is what the old program says about a log of the new level.
+var tooOld = fmt.Sprintf("format level %d, but this program knows only levels up to %d: install a newer program",
+	newLevel, oldLevel)
+
+// newerServer builds a zue-server that knows one more format level, and returns its path.
+func newerServer(t *testing.T) string {
 	path := filepath.Join(t.TempDir(), "zue-server")
-	out, err := exec.Command("go", "build", "-tags", "level2", "-o", path, "github.com/zue-log/zue/server/zue-server").CombinedOutput()
+	out, err := exec.Command("go", "build", "-tags", "nextlevel", "-o", path, "github.com/zue-log/zue/server/zue-server").CombinedOutput()
 	require.NoError(t, err, "%s", out)
 	return path
 }
@@ -67,7 +75,7 @@ func (n *node) hashFiles() map[string]string {
 
 func TestFormatLevel(t *testing.T) {
 	t.Parallel()
-	newer := level2Server(t)
+	newer := newerServer(t)
 	t.Run("cluster", func(t *testing.T) { testLevelOfCluster(t, newer) })
 	t.Run("new cluster", func(t *testing.T) { testLevelOfNewCluster(t, newer) })
 	t.Run("restore to before the raise", func(t *testing.T) { testRestoreBeforeRaise(t, newer) })
@@ -89,7 +97,7 @@ func testLevelOfCluster(t *testing.T, newer string) {
 	raiseUntil := func(output string) { // a new leader first needs the reports of its followers
 		t.Helper()
 		c.eventually(output, func() error {
-			if r := first.ask("cluster", "raise-level", "2"); !strings.Contains(r.Stdout+r.Stderr, output) {
+			if r := first.ask("cluster", "raise-level", fmt.Sprint(newLevel)); !strings.Contains(r.Stdout+r.Stderr, output) {
 				return fmt.Errorf("%+v", r)
 			}
 			return nil
@@ -98,18 +106,20 @@ func testLevelOfCluster(t *testing.T, newer string) {
 	for _, n := range c.nodes {
 		change(n, newer)
 	}
-	require.Contains(t, first.ask("topic", "create", "a:b").Stderr, "this name needs level 2, not 1")
+	require.Contains(t, first.ask("topic", "create", "a:b").Stderr,
+		fmt.Sprintf("this name needs level %d, not %d", newLevel, oldLevel))
 	change(last, harness.Server) // the way back is open
-	raiseUntil("node 3 knows only levels up to 1: upgrade it first")
-	require.Regexp(t, `format level 1\n(?s:.*)\n2 .* 2\n3 .* 1\n`, run(t, "status", "--nodes", first.Address()).Stdout)
+	raiseUntil(fmt.Sprintf("node 3 knows only levels up to %d: upgrade it first", oldLevel))
+	mixedLevels := fmt.Sprintf(`format level %d\n(?s:.*)\n2 .* %d\n3 .* %d\n`, oldLevel, newLevel, oldLevel)
+	require.Regexp(t, mixedLevels, run(t, "status", "--nodes", first.Address()).Stdout)
 
 	change(last, newer)
-	raiseUntil("the format level is 2")
+	raiseUntil(fmt.Sprint("the format level is ", newLevel))
 	require.Zero(t, first.ask("topic", "create", "a:b").Code)
-	require.Contains(t, first.ask("cluster", "raise-level", "1").Stderr, "never falls")
-	c.eventually("level 2 on node 3", func() error {
+	require.Contains(t, first.ask("cluster", "raise-level", fmt.Sprint(oldLevel)).Stderr, "never falls")
+	c.eventually("the new level on node 3", func() error {
 		st, err := last.status()
-		if err == nil && st.FormatLevel != 2 {
+		if err == nil && st.FormatLevel != newLevel {
 			err = fmt.Errorf("it has level %d", st.FormatLevel)
 		}
 		return err
@@ -160,7 +170,7 @@ func testRestoreBeforeRaise(t *testing.T, newer string) {
 	n.install(newer)
 	n.Start()
 	c.waitHealthy()
-	require.NoError(t, n.client().RaiseLevel(t.Context(), 2))
+	require.NoError(t, n.client().RaiseLevel(t.Context(), newLevel))
 	require.Zero(t, run(t, "backup", "--nodes", n.Address(), repository).Code)
 	n.Stop()
 
@@ -202,8 +212,8 @@ func testLevelOfSingleServer(t *testing.T, newer string) {
 	n.Start()
 	c.waitHealthy()
 	n.Stop()
-	startAt(1) // an upgrade does not raise the level
-	require.NoError(t, n.client().RaiseLevel(t.Context(), 2))
+	startAt(oldLevel) // an upgrade does not raise the level
+	require.NoError(t, n.client().RaiseLevel(t.Context(), newLevel))
 	_, err := n.client().Append(t.Context(), nil, []byte("v"))
 	require.NoError(t, err)
 	backup := filepath.Join(t.TempDir(), "backup")
@@ -213,7 +223,7 @@ func testLevelOfSingleServer(t *testing.T, newer string) {
 	before := n.hashFiles()
 	n.requireTooOld()
 	require.Equal(t, before, n.hashFiles(), "the old program has changed the directory")
-	startAt(2)
+	startAt(newLevel)
 	n.Stop()
 
 	rebuild := func(args ...string) {
@@ -225,7 +235,7 @@ func testLevelOfSingleServer(t *testing.T, newer string) {
 		require.NoError(t, err, "%s", out)
 		n.install(harness.Server)
 		n.requireTooOld()
-		startAt(2)
+		startAt(newLevel)
 		n.Stop()
 	}
 	n.Wipe()

@@ -32,7 +32,7 @@ func (u *upgradeTest) raiseLevel(oldLevel uint8) {
 	status := u.currentStatus(leader)
 	level := status.MaxFormatLevel
 	require.LessOrEqual(u.t, status.FormatLevel, oldLevel, "the level has risen by itself")
-	require.Greater(u.t, level, oldLevel, "the build tag level2 must add a level above those of all releases")
+	require.Greater(u.t, level, oldLevel, "the build tag nextlevel must add a level above those of all releases")
 
 	u.inject(fmt.Sprint("raise the format level to ", level), leader, func(*node) {
 		// A new leader refuses until each follower has reported its highest level.

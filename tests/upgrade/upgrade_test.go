@@ -47,7 +47,7 @@ func testUpgrade(t *testing.T, rng *rand.Rand, old *version) {
 	u := &upgradeTest{rng: rng, old: old, new: currentVersion("new"), seen: map[encounter]bool{}}
 	oldLevel, withHigherLevel := maxLevel(t, old), u.new
 	if maxLevel(t, u.new) <= oldLevel {
-		withHigherLevel = buildWithTestLevel(t, "level2")
+		withHigherLevel = buildWithTestLevel(t, "nextlevel")
 	}
 	c := newCluster(t, 3, old)
 	c.bootstrap()

@@ -102,7 +102,7 @@ func (r release) build(t *testing.T, name string) *version {
 // buildWithTestLevel builds the working tree's server with a format level that exists only for tests.
 func buildWithTestLevel(t *testing.T, name string) *version {
 	v := &version{name, filepath.Join(t.TempDir(), "zue-server"), harness.Client}
-	mustRun(t, exec.Command("go", "build", "-tags", "level2", "-o", v.server,
+	mustRun(t, exec.Command("go", "build", "-tags", "nextlevel", "-o", v.server,
 		"github.com/zue-log/zue/server/zue-server"))
 	return v
 }
