@@ -61,6 +61,9 @@ func (c *Client) discoverNodes(cn *conn) {
 	}
 	all := slices.Clone(c.seeds)
 	for _, n := range st.Cluster.Nodes {
+		if slices.Contains(st.Cluster.Standbys, n.Node) {
+			continue // it is far away, and a drill can turn it into another cluster
+		}
 		if n.Node == st.Cluster.Node {
 			n.Address = cn.address // for the node that responded, keep the address that is known to work
 		}

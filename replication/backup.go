@@ -11,7 +11,6 @@ import (
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/replication/partition"
 	"github.com/zue-log/zue/replication/upload"
-	"github.com/zue-log/zue/storage/repository"
 )
 
 const (
@@ -74,13 +73,14 @@ func (n *Node) startBackup(ctx context.Context) {
 			Pace:           n.newUploadPace(),
 			DiskBytes:      func() int64 { _, size := n.opts.Free(); return size },
 		},
-		Pace:   n.newUploadPace(),
-		Random: random,
+		Pace:     n.newUploadPace(),
+		Random:   random,
+		Replaced: n.opts.Replaced,
 	})
 	n.tieringWake = make(chan struct{}, 1)
 	n.uploadLock = make(chan struct{}, 1)
 	n.cache = partition.NewCache(partition.CacheOptions{
-		Bucket: repository.WithFallbacks(n.opts.Backup.Buckets()...),
+		Bucket: n.opts.Backup.Readable(n.catalog),
 		Bytes:  n.opts.MemoryBytes / 2,
 		Logger: n.opts.Logger,
 	})

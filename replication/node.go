@@ -71,6 +71,9 @@ type Options struct {
 	NodesChanged func([]core.Node)
 	// Backup, if it has a bucket, makes the node keep a continuous backup there while it leads.
 	Backup Backup
+	// Replaced, if set, is called whenever the bucket shows that a promoted standby has replaced this cluster. It must
+	// not call the node.
+	Replaced func(catalog.Promotion)
 	// Logger logs changes of the node's role, leader and membership, repairs, and failures. Default: no logging.
 	Logger *slog.Logger
 }
@@ -158,6 +161,7 @@ func (o *Options) setDefaults() {
 	if o.Logger == nil {
 		o.Logger = slog.New(slog.DiscardHandler)
 	}
+	o.Core.Tick = o.Tick
 	o.CatchUpRate = cmp.Or(o.CatchUpRate, DefaultCatchUpRate)
 	o.CleanInterval = cmp.Or(o.CleanInterval, 10*time.Second)
 	o.MinBound = cmp.Or(o.MinBound, CleansPerBound*o.CleanInterval)
@@ -387,7 +391,7 @@ func (n *Node) runCoreOnce() core.Output {
 	producersPipelining := n.propose(c)
 	out := n.handleOutput(c, producersPipelining)
 	err := c.Err()
-	if err != nil {
+	if _, mustRecopy := err.(*core.RecopyError); err != nil && !mustRecopy {
 		n.opts.Logger.Error("the node has failed", "node", n.opts.Core.Self, "err", err)
 	}
 	shutdownComplete := n.closing && n.writer.unfinished == 0
@@ -733,6 +737,17 @@ func (n *Node) AddNode(ctx context.Context, node core.Node, self string) error {
 func (n *Node) Remove(ctx context.Context, ids ...core.NodeID) error {
 	_, err := call(ctx, n, func(c *core.Core) (struct{}, error) { return struct{}{}, c.Remove(ids...) })
 	return err
+}
+
+// Switch makes these nodes the voters, and all others standbys: see [core.Core.Switch].
+func (n *Node) Switch(ctx context.Context, voters ...core.NodeID) error {
+	_, err := call(ctx, n, func(c *core.Core) (struct{}, error) { return struct{}{}, c.Switch(voters...) })
+	return err
+}
+
+// CheckPromotion checks whether this node may be promoted: see [core.Core.CheckPromotion].
+func (n *Node) CheckPromotion(ctx context.Context, mode catalog.PromotionMode) (core.CompleteLog, error) {
+	return call(ctx, n, func(c *core.Core) (core.CompleteLog, error) { return c.CheckPromotion(mode) })
 }
 
 // Nodes returns the list of the cluster's nodes: see [core.Core.Nodes].

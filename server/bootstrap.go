@@ -188,6 +188,9 @@ func StaySeparate(dir string) error {
 				"give it a new id with \"zue-server restore %s <new_data_dir>\"", dir, dir)
 	}
 	decision := cluster.Seen{Cluster: contents.identity.Cluster, Separate: true}
+	if conflict.Promotion != nil {
+		decision.IgnoredPromotion = conflict.Cluster
+	}
 	if err := decision.Save(dir); err != nil {
 		return err
 	}

@@ -12,6 +12,8 @@ import (
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/replication"
 	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/replication/upload"
 	"github.com/zue-log/zue/server/internal/limit"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/bucket"
@@ -46,14 +48,18 @@ func (m *Member) checkBucket() error {
 	// A new node may be about to join the cluster that owns the bucket, unless it forms a cluster by itself.
 	bootstrapsAlone := inspectErr == nil && len(o.Conf.Nodes) == 1 && !o.Join
 	canCheckOwner := contents.identity.Cluster != 0 || bootstrapsAlone
-	err := withBucketTimeout(func(ctx context.Context) error {
-		if err := m.checkAccess(ctx); err != nil || !canCheckOwner {
+	id := contents.identity.Cluster
+	err := withTimeout(bucketCheckTimeout, func(ctx context.Context) error {
+		if err := m.checkAccess(ctx, id); err != nil || !canCheckOwner {
 			return err
 		}
-		return repository.CheckOwner(ctx, b, repository.Cluster(contents.identity.Cluster))
+		if err := repository.CheckOwner(ctx, upload.RepositoryOf(b, id), repository.Cluster(id)); err != nil || id == 0 {
+			return err
+		}
+		return m.checkNotReplaced(ctx, id)
 	})
-	if err == nil {
-		return nil
+	if err == nil || errors.Is(err, ErrSuperseded) {
+		return err
 	}
 	if errors.Is(err, repository.ErrForeign) {
 		return fmt.Errorf(
@@ -69,10 +75,10 @@ func (m *Member) checkBucket() error {
 	return nil
 }
 
-// withBucketTimeout runs check, and gives up after bucketCheckTimeout even if check ignores its context, as a call to a
-// stuck file system does.
-func withBucketTimeout(check func(context.Context) error) (err error) {
-	ctx, cancel := context.WithTimeout(context.Background(), bucketCheckTimeout)
+// withTimeout runs check, and gives up after the timeout even if check ignores its context, as a call to a stuck file
+// system does.
+func withTimeout(timeout time.Duration, check func(context.Context) error) (err error) {
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
 	result := make(chan error, 1)
 	go func() { result <- check(ctx) }()
@@ -82,7 +88,7 @@ func withBucketTimeout(check func(context.Context) error) (err error) {
 		err = ctx.Err()
 	}
 	if errors.Is(err, context.DeadlineExceeded) {
-		return fmt.Errorf("no response within %v", bucketCheckTimeout)
+		return fmt.Errorf("no response within %v", timeout)
 	}
 	return err
 }
@@ -92,7 +98,7 @@ func withBucketTimeout(check func(context.Context) error) (err error) {
 // A node that has used a bucket before does not expect an empty one. It may be looking at the mount point of a network
 // share that is not mounted. checkAccess then writes nothing, and returns errEmptyBucket. Only the leader knows whether
 // the cluster may use such a bucket.
-func (m *Member) checkAccess(ctx context.Context) error {
+func (m *Member) checkAccess(ctx context.Context, clusterID uint64) error {
 	o := &m.opts.Backup
 	// A node that is moving to a new bucket (--former-bucket) does expect it to be empty, until it has passed this
 	// test.
@@ -100,6 +106,9 @@ func (m *Member) checkAccess(ctx context.Context) error {
 	if m.lastBucket() != "" && !migrating {
 		// A bucket is acquired once a cluster has reserved it for its backups.
 		acquired, err := repository.IsAcquired(ctx, o.Bucket)
+		if !acquired && err == nil && core.IsPromoted(clusterID) { // the bucket may have been lost with the first site
+			acquired, err = repository.IsAcquired(ctx, upload.RepositoryOf(o.Bucket, clusterID))
+		}
 		if !acquired {
 			return cmp.Or(err, errEmptyBucket)
 		}
@@ -138,7 +147,7 @@ func (in *instance) recheckBucket() {
 	m := in.member
 	stopping := in.broker.Limits.Stopping
 	for m.bucketProblem.Load() != nil && limit.Sleep(stopping, m.opts.Backup.Interval) == nil {
-		if m.checkAccess(stopping) == nil {
+		if m.checkAccess(stopping, in.node.Catalog().Cluster()) == nil {
 			m.bucketProblem.Store(nil)
 			m.saveBucketLocation()
 		}
@@ -193,6 +202,7 @@ func (in *instance) describeBucket(st *api.Status) {
 		}
 		return
 	}
+	o = o.For(topics)
 	uploads := in.node.BackupStatus()
 	if problem := in.member.bucketProblem.Load(); problem != nil && !uploads.Leading {
 		st.Warnings = append(st.Warnings, "this node has not been able to use the bucket since its start, "+

@@ -133,11 +133,15 @@ func checkMember(dir string, selfID core.NodeID, contents dirContents) error {
 // place. If id is a member of a cluster, the node will rejoin that cluster with the empty log.
 func replaceDamaged(dir string, id core.Identity) (old string, err error) {
 	old = rebuild.OldPath(vfs.OS{}, dir, "damaged", time.Now())
-	err = rebuild.Swap(vfs.OS{}, dir, old, func(stagingDir string) error { return createEmptyLog(dir, stagingDir, id) })
-	if err != nil {
+	if err := swapForEmpty(dir, old, id); err != nil {
 		return "", fmt.Errorf("move the damaged log to %s: %w; correct that, and start the node again", old, err)
 	}
 	return old, nil
+}
+
+// swapForEmpty moves the log in dir, which belongs to the node id, to oldDir, and puts an empty log in its place.
+func swapForEmpty(dir, oldDir string, id core.Identity) error {
+	return rebuild.Swap(vfs.OS{}, dir, oldDir, func(stagingDir string) error { return createEmptyLog(dir, stagingDir, id) })
 }
 
 // createEmptyLog creates an empty log in stagingDir, as a replacement for the log in dir. If id says that the node is a

@@ -43,7 +43,7 @@ const unprotectedWarning = "this server listens beyond loopback and has no users
 	"add a user with \"zue-client user add\""
 
 // instance holds the components of a running [Member], from opening the log to closing it. A member that has to replace
-// a damaged log stops its instance and starts a new one.
+// its log, or is promoted, stops its instance and starts a new one.
 //
 // The components are listed in the order in which they start. Each uses only those before it, except for the callbacks
 // of cluster, which are not called until conns has started.
@@ -62,6 +62,9 @@ type instance struct {
 	settingUp    atomic.Bool            // the users and topics of MemberOptions.Setup are still being created
 	setupWarning atomic.Pointer[string] // why the setup has failed; nil: it has not
 
+	promoting        chan promotion         // gets the request to promote this standby
+	promotionWarning atomic.Pointer[string] // why the last promotion has failed; nil: none has
+
 	background sync.WaitGroup // the background tasks that serve starts
 	peers      sync.WaitGroup // connections of other nodes
 	peerCount  atomic.Int32
@@ -76,8 +79,16 @@ func (m *Member) open() (*instance, error) {
 	if log, err = m.convertIfNeeded(log); err != nil {
 		return nil, err
 	}
+	return m.startInstance(log)
+}
+
+// startInstance starts an instance on a log that was just opened. After an error, the log is closed.
+func (m *Member) startInstance(log *storage.Log) (*instance, error) {
+	if err := core.ResumePromotion(log, newRand(), time.Now()); err != nil {
+		return nil, errors.Join(err, log.Close())
+	}
 	m.saveBucketLocation()
-	in := &instance{member: m, log: log}
+	in := &instance{member: m, log: log, promoting: make(chan promotion, 1)}
 	if err := in.startNode(); err != nil {
 		return nil, errors.Join(err, log.Close())
 	}
@@ -263,6 +274,7 @@ func (in *instance) nodeOptions() replication.Options {
 		MinBound:      o.Deadlines.Min,
 		NodesChanged:  in.cluster.SetNodes,
 		StatusChanged: in.statusChanged,
+		Replaced:      in.cluster.Replaced,
 		Appended:      m.metrics.Appended,
 	}
 }
@@ -319,6 +331,7 @@ func (in *instance) serve() {
 	in.startSSO(brokerOptions.Limits.Stopping)
 	in.broker = broker.New(brokerOptions)
 	broker.Handle(in.broker, api.ListClients, in.listClients)
+	broker.Handle(in.broker, api.Promote, in.requestPromotion)
 	in.groups = coordinator.New(in.broker, in.node, coordinator.Options{
 		OffsetsRetention: o.Server.OffsetsRetention, TransactionalIDRetention: o.Server.TransactionalIDRetention,
 		MaxTransactionTimeout: o.Server.MaxTransactionTimeout,
@@ -339,6 +352,7 @@ func (in *instance) serve() {
 	in.background.Go(in.runHousekeeping)
 	in.background.Go(func() { in.users.Watch(brokerOptions.Limits.Stopping, brokerOptions.Limits.Timeouts.CutOff) })
 	in.background.Go(in.recheckBucket)
+	in.background.Go(in.pruneKeptLogs)
 	if !o.Setup.empty() {
 		in.background.Go(in.setUp)
 	}
@@ -372,7 +386,8 @@ func (in *instance) startProtocols(limits *limit.Limits) []conn.Protocol {
 		})
 		protocols = append(protocols, in.web.Protocol())
 	}
-	if !o.Server.NoKafka {
+	// A Kafka client that had seen a drill's leader epoch would ignore the real leader, whose epoch is lower.
+	if !o.Server.NoKafka && !in.isReadOnlyDrill() {
 		protocols = append(protocols, kafka.Protocol(kafka.Options{
 			Access:            in.broker.As,
 			Coordinator:       in.groups,
@@ -402,6 +417,7 @@ func (in *instance) describe(st *api.Status) {
 	}
 	st.QueuesFullOfDelays = in.groups.FullOfDelays()
 	in.describeBucket(st)
+	in.describeStandby(st)
 	if in.sso != nil {
 		in.sso.Describe(st)
 	}

@@ -239,7 +239,11 @@ func (m *Member) run(in *instance) {
 	defer close(m.done)
 	var err error
 	for in != nil {
-		in, err = m.supervise(in)
+		if in, err = m.supervise(in); in != nil {
+			m.mu.Lock()
+			m.current = in
+			m.mu.Unlock()
+		}
 	}
 	err = errors.Join(err, m.closeListeners())
 	m.mu.Lock()
@@ -248,7 +252,7 @@ func (m *Member) run(in *instance) {
 }
 
 // supervise watches the server's running components (in). It blocks until the server is told to stop or something
-// fails, and then shuts them down. If the server restarts with an empty log after damage, supervise returns the new
+// fails, and then shuts them down. If the server restarts with an empty log, or is promoted, supervise returns the new
 // components. Otherwise it returns nil, and the error that ended the server.
 func (m *Member) supervise(in *instance) (*instance, error) {
 	failed := in.node.Done()
@@ -266,6 +270,8 @@ func (m *Member) supervise(in *instance) (*instance, error) {
 		case refusal := <-in.cluster.Superseded():
 			// Another node has shown that this log is not the cluster's current one, so stop serving it at once.
 			return nil, errors.Join(refusal, in.abort(func() {}))
+		case p := <-in.promoting:
+			return m.promote(in, p)
 		case <-failed:
 			if diverged, ok := errors.AsType[*core.DivergedError](in.node.Err()); ok {
 				// The log conflicts with the leader's. Save that fact, so that a restart does not serve the log either.
@@ -284,8 +290,8 @@ func (m *Member) supervise(in *instance) (*instance, error) {
 	}
 }
 
-// restart ends an instance whose node has failed. If the log is damaged, it starts a new instance with an empty log.
-// New connections wait for it in the listener's queue.
+// restart ends an instance whose node has failed. If the log is damaged, or is that of a standby that is too far behind,
+// it starts a new instance with an empty log. New connections wait for it in the listener's queue.
 func (m *Member) restart(in *instance) (*instance, error) {
 	cause := in.node.Err()
 	grace, cancel := context.WithTimeout(context.Background(), drainTimeoutAfterFailure)
@@ -294,20 +300,19 @@ func (m *Member) restart(in *instance) (*instance, error) {
 	if errors.Is(err, storage.ErrFailed) {
 		err = nil // the same failure as cause, or its consequence
 	}
-	if !errors.Is(cause, storage.ErrCorrupt) {
-		return nil, errors.Join(explainFailure(cause), err)
+	recopy, mustRecopy := errors.AsType[*core.RecopyError](cause)
+	switch {
+	case mustRecopy:
+		err = m.keepLog(recopy.CompleteLog)
+	case errors.Is(cause, storage.ErrCorrupt):
+		err = m.moveAside(cause)
+	default:
+		err = errors.Join(explainFailure(cause), err)
 	}
-	if err := m.moveAside(cause); err != nil {
-		return nil, err
-	}
-	next, err := m.open()
 	if err != nil {
 		return nil, err
 	}
-	m.mu.Lock()
-	m.current = next
-	m.mu.Unlock()
-	return next, nil
+	return m.open()
 }
 
 // explainFailure wraps the error of a failed node, and adds advice if the disk is the cause.

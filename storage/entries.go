@@ -445,3 +445,30 @@ func (s *segment) locateIndex(index uint64, endPos int64) (pos int64, h layout.E
 	}
 	return 0, h, errNotInSegment
 }
+
+// BytesAfter returns the size of the entries after the one with this index, including their headers. If that entry is
+// in a cleaned segment or cannot be read, its whole segment counts. The time grows with the number of later segments.
+func (l *Log) BytesAfter(index uint64) (bytes int64) {
+	for _, s := range slices.Backward(*l.segments.Load()) {
+		bytes += s.endFilePos.Load() - layout.SegmentHeaderSize
+		if s.startLogPos.Index <= index {
+			return bytes - l.bytesUpTo(s, index)
+		}
+	}
+	return bytes
+}
+
+// bytesUpTo returns the size of the entries of s up to the one with this index, or 0 if that is unknown.
+func (l *Log) bytesUpTo(s *segment, index uint64) (bytes int64) {
+	pinned, err := l.pinAfterCleanedEnd(index)
+	if err != nil {
+		return 0
+	}
+	defer Lease{pinned}.Release()
+	defer catchMmapFault(pinned.path, &err, debug.SetPanicOnFault(true))
+	pos, h, err := pinned.locateIndex(index, pinned.endFilePos.Load())
+	if err != nil || pinned != s {
+		return 0
+	}
+	return pos + layout.EntrySize(h.BodyLen) - layout.SegmentHeaderSize
+}

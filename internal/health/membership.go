@@ -3,6 +3,7 @@ package health
 import (
 	"cmp"
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/zue-log/zue/net/api"
@@ -28,6 +29,11 @@ func (c *Cluster) AgainstNumber(n api.NewNode) string {
 		return fmt.Sprintf(`node %d is in the cluster already, at %s: choose another number, `+
 			`or use "cluster replace" if that machine is gone`,
 			n.Node, cmp.Or(listed, c.Node(n.Node).Address, n.Leader, "this server"))
+	case known && n.Standby && !slices.Contains(c.Leader.Cluster.Standbys, n.Node):
+		return fmt.Sprintf(`node %d is in the cluster already, and is no standby: remove it first, `+
+			`or use "cluster switch"`, n.Node)
+	case !n.Replace && !n.Standby && slices.Contains(c.Leader.Cluster.Standbys, n.Node):
+		return fmt.Sprintf(`node %d is a standby: use "cluster switch" to make it a voter`, n.Node)
 	case n.Replace && !known && !c.IsMember(n.Node):
 		return fmt.Sprintf(`node %d is not in the cluster: use "cluster add" for a new node`, n.Node)
 	}
@@ -37,11 +43,11 @@ func (c *Cluster) AgainstNumber(n api.NewNode) string {
 // AgainstAdding returns a reason to reject a request to add or replace a node, or "" if there is none. There must be a
 // leader.
 func (c *Cluster) AgainstAdding(n api.NewNode) string {
-	if listed, known := c.Listed(n.Node); known && listed == n.Address { // a repeated request
-		return ""
-	}
 	if reason := c.AgainstNumber(n); reason != "" {
 		return reason
+	}
+	if listed, known := c.Listed(n.Node); known && listed == n.Address { // a repeated request
+		return ""
 	}
 	if old := c.Node(n.Node); old != nil && old.Status != nil {
 		// The node to replace still responds. That is acceptable only if it is the same server, for example at a new
@@ -68,6 +74,22 @@ func (c *Cluster) AgainstAdding(n api.NewNode) string {
 func (c *Cluster) AgainstRemoving(nodes []uint16) string {
 	if reason := c.OnlyAccessToBucket(nodes...); reason != "" {
 		return "no node was removed, because " + reason
+	}
+	return ""
+}
+
+// AgainstSwitching returns a reason not to make the given nodes the only voters, or "" if there is none. It checks only
+// that they can continue the backup, and read the records in tiered storage. There must be a leader.
+func (c *Cluster) AgainstSwitching(voters []uint16) string {
+	for _, id := range voters {
+		n := c.Node(id)
+		if n == nil || n.Status == nil || c.Leader.Bucket == nil || slices.Contains(c.Leader.Cluster.Voters, id) {
+			continue
+		}
+		if b := n.Status.Bucket; b == nil || b.Differs {
+			return fmt.Sprintf("nothing was switched, because node %d does not see the leader's bucket: "+
+				"start it with the same --bucket, and check that it is mounted", id)
+		}
 	}
 	return ""
 }

@@ -115,6 +115,7 @@ type NewNode struct {
 	Replace     bool   `json:"replace,omitempty" doc:"The node is in the cluster already, and gets this address. Its old machine must have stopped."`
 	Incarnation string `json:"incarnation,omitempty" maxLength:"12" doc:"The incarnation in the node's status at the new address. It proves that a running node is only changing its address."`
 	Force       bool   `json:"force,omitempty" doc:"Add the node even if a member would start a new cluster after losing its disk."`
+	Standby     bool   `json:"standby,omitempty" doc:"The new node gets the log, but never votes or leads. It needs format level 2."`
 }
 
 // BucketClaim is the argument of [ClaimBucket], which makes the cluster take over a backup bucket to which the leader

@@ -9,7 +9,8 @@ type Status struct {
 	// versions, the offsets, the nodes, and the topics and transactions that the client may describe.
 	Restricted bool `json:"restricted,omitempty"`
 	// Role is "standalone" for the only node of a cluster, such as a single server. Otherwise, it is "leader",
-	// "follower", "candidate", "joining", "waiting", "removed", or "stopped" if the node has failed or is stopping.
+	// "follower", "candidate", "joining", "standby", "waiting", "removed", or "stopped" if the node has failed or is
+	// stopping.
 	Role     string  `json:"role"`
 	Version  string  `json:"version"`
 	Storage  string  `json:"storage_version"`
@@ -62,6 +63,9 @@ type Status struct {
 	QueuesFullOfDelays int `json:"queues_full_of_delays,omitempty"`
 	// Bucket is nil if the server has no bucket.
 	Bucket *BucketStatus `json:"bucket,omitempty"`
+	// Standby is nil unless the node could be promoted, and Promotion unless a promotion has formed its cluster.
+	Standby   *StandbyStatus   `json:"standby,omitempty"`
+	Promotion *PromotionStatus `json:"promotion,omitempty"`
 
 	Connections    int `json:"connections"`
 	MaxConnections int `json:"max_connections"`
@@ -85,6 +89,7 @@ const (
 	RoleAlone   = "standalone"
 	RoleLeader  = "leader"
 	RoleJoining = "joining"
+	RoleStandby = "standby"
 	RoleWaiting = "waiting"
 	RoleRemoved = "removed"
 )
@@ -323,6 +328,8 @@ type ClusterStatus struct {
 	// Voters and Learners are the members of the cluster, in ascending order.
 	Voters   []uint16 `json:"voters"`
 	Learners []uint16 `json:"learners,omitempty"`
+	// Standbys are the nodes that get the log, but never vote. Those that have joined are among the Learners.
+	Standbys []uint16 `json:"standbys,omitempty"`
 	// Changing reports that a change of the membership may be in progress.
 	Changing bool `json:"changing,omitempty"`
 	// Missing has the nodes that the first start of the cluster is waiting for.
@@ -381,12 +388,18 @@ type ReplicaStatus struct {
 	Node        uint16 `json:"node"`
 	Incarnation string `json:"incarnation"`
 	Address     string `json:"address,omitempty"` // host:port, or empty if it is unknown
-	// Kind is "voter" or "learner". A learner becomes a voter when it has caught up.
+	// Kind is "voter", "learner" or "standby". A learner becomes a voter when it has caught up.
 	Kind string `json:"kind"`
 	// InSync reports that the member has reported recently and that its lag is small.
 	InSync bool `json:"in_sync"`
 	// Lag is the number of records by which the member is behind, or nil if it is unknown.
 	Lag *uint64 `json:"lag"`
+	// LagSeconds is the age of the oldest entry that a standby is missing, and LagBytes the size of all such entries.
+	// They are nil for other members, and if this leader has not heard from the standby.
+	LagSeconds *float64 `json:"lag_seconds,omitempty"`
+	LagBytes   *int64   `json:"lag_bytes,omitempty"`
+	// Overdue reports that cleaning no longer waits for a standby, so that it will probably have to copy the log again.
+	Overdue bool `json:"overdue,omitempty"`
 	// LastContactMillis is the time since the last message from the member.
 	LastContactMillis int64 `json:"last_contact_ms"`
 	// First, Committed and End are the offsets of its log that the member reported last.

@@ -19,9 +19,10 @@ import (
 
 // refusal is the reason why one end of a handshake refused the other.
 type refusal struct {
-	local  string // for this node's log
-	remote string // for the other node; empty if the other node has refused
-	code   wire.Code
+	local    string // for this node's log
+	remote   string // for the other node; empty if the other node has refused
+	code     wire.Code
+	received *wire.Error // the error with which the other node has refused, or nil
 }
 
 func (r *refusal) Error() string { return r.local }
@@ -57,6 +58,9 @@ func unexpectedFrame(f wire.Frame, from uint16) error {
 	e, err := wire.ParseError(f.Payload)
 	if err != nil {
 		return malformed(err)
+	}
+	if e.Code == wire.CodeClusterReplaced {
+		return &refusal{local: fmt.Sprintf("node %d says that it has replaced this cluster", from), received: e}
 	}
 	return &refusal{local: fmt.Sprintf("node %d closed the connection: %.300q", from, e.Message)}
 }
@@ -130,8 +134,9 @@ func (t *Transport) dialHandshake(conn net.Conn, address string, to uint16, prio
 	if _, err := conn.Write(hello.AppendTo(nil)); err != nil {
 		return nil, err
 	}
-	proof, err := t.checkChallenge(dec, hello)
+	proof, acceptorProof, err := t.checkChallenge(dec, hello)
 	if err != nil {
+		t.deliverNotice(err, to, nil) // a node without a secret refuses instead of sending a challenge
 		sendRefusal(conn, err)
 		return nil, err
 	}
@@ -139,30 +144,33 @@ func (t *Transport) dialHandshake(conn net.Conn, address string, to uint16, prio
 		return nil, err
 	}
 	if _, err := expect[wire.PeerWelcome](dec, wire.TypePeerWelcome, to); err != nil {
+		t.deliverNotice(err, to, acceptorProof)
 		return nil, err
 	}
 	return dec, conn.SetDeadline(time.Time{})
 }
 
 // checkChallenge reads the acceptor's response to hello, and verifies its version, its node id and its proof of the
-// cluster secret. It returns the proof that the dialer must send in turn.
-func (t *Transport) checkChallenge(dec *wire.Decoder, hello wire.PeerHello) (proof []byte, err error) {
+// cluster secret. It returns the proof that the dialer must send in turn, and the acceptor's.
+func (t *Transport) checkChallenge(
+	dec *wire.Decoder, hello wire.PeerHello,
+) (proof, acceptorProof []byte, err error) {
 	c, err := expect[wire.PeerChallenge](dec, wire.TypePeerChallenge, hello.To)
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	if err := t.checkVersion(c.Version, hello.To); err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	if c.Version > hello.Version {
-		return nil, malformed(fmt.Errorf("node %d has chosen version %d, which was not offered", hello.To, c.Version))
+		return nil, nil, malformed(fmt.Errorf("node %d has chosen version %d, which was not offered", hello.To, c.Version))
 	}
 	if c.Node != hello.To {
-		return nil, refuse(t.opts.Self, hello.To, fmt.Sprintf(
+		return nil, nil, refuse(t.opts.Self, hello.To, fmt.Sprintf(
 			"the address of OTHER belongs to node %d: check the addresses of the nodes", c.Node))
 	}
 	dialer, acceptor := t.proofs(hello, c)
-	return dialer.toSend(), t.checkProof(c.Proof, acceptor, hello.To)
+	return dialer.toSend(), slices.Clone(c.Proof), t.checkProof(c.Proof, acceptor, hello.To)
 }
 
 // validProofs holds the HMACs with which one side of a handshake can prove that it knows the cluster secret. There is
@@ -178,12 +186,8 @@ func (p validProofs) hasSecret() bool { return len(p[0]) > 0 }
 // proofs computes, for each cluster secret, the HMACs with which the dialer and the acceptor prove that they know it.
 // Without secrets, each side has one empty proof.
 func (t *Transport) proofs(hello wire.PeerHello, c wire.PeerChallenge) (dialer, acceptor validProofs) {
-	var secrets []string
-	if t.opts.Secrets != nil {
-		secrets = t.opts.Secrets()
-	}
-	count := max(len(secrets), 1)
-	dialer, acceptor = make(validProofs, count), make(validProofs, count)
+	secrets := t.secrets()
+	dialer, acceptor = make(validProofs, len(secrets)), make(validProofs, len(secrets))
 	for i, secret := range secrets {
 		dialer[i], acceptor[i] = wire.PeerProofs([]byte(secret), hello, c)
 	}
@@ -236,7 +240,7 @@ func (t *Transport) acceptHandshake(conn net.Conn, dec *wire.Decoder, f wire.Fra
 	if nodeIDErr != nil && firstContact {
 		return hello, nodeIDErr
 	}
-	checkHello := func() error { return cmp.Or(t.checkHello(hello), nodeIDErr) }
+	checkHello := func(ownProof []byte) error { return cmp.Or(t.checkHello(hello, ownProof), nodeIDErr) }
 	if err := t.authenticateDialer(conn, dec, &hello, checkHello); err != nil {
 		return hello, err
 	}
@@ -251,7 +255,7 @@ func (t *Transport) acceptHandshake(conn net.Conn, dec *wire.Decoder, f wire.Fra
 // authenticateDialer challenges the node that has sent hello, and verifies its proof of the cluster secret. It calls
 // checkHello as soon as the hello can be trusted: after the proof or, if this node has no secret, at once.
 func (t *Transport) authenticateDialer(
-	conn net.Conn, dec *wire.Decoder, hello *wire.PeerHello, checkHello func() error,
+	conn net.Conn, dec *wire.Decoder, hello *wire.PeerHello, checkHello func(ownProof []byte) error,
 ) error {
 	challenge := wire.PeerChallenge{Version: min(hello.Version, wire.PeerVersion), Node: hello.To, Nonce: nonce()}
 	dialerProofs, ownProofs := t.proofs(*hello, challenge)
@@ -259,7 +263,7 @@ func (t *Transport) authenticateDialer(
 	challenge.Proof = ownProofs.toSend()
 	if !ownProofs.hasSecret() {
 		// Later could be too late, because a dialer that has a secret hangs up after the challenge.
-		if err := checkHello(); err != nil {
+		if err := checkHello(challenge.Proof); err != nil {
 			return err
 		}
 	}
@@ -274,17 +278,23 @@ func (t *Transport) authenticateDialer(
 		return err
 	}
 	if ownProofs.hasSecret() {
-		return checkHello()
+		return checkHello(challenge.Proof)
 	}
 	return nil
 }
 
-// checkHello calls Options.CheckHello, if it is set, and turns its error into a refusal of the handshake.
-func (t *Transport) checkHello(hello wire.PeerHello) error {
+// checkHello calls Options.CheckHello, if it is set, and turns its error into a refusal of the handshake. ownProof
+// is the proof in this node's challenge.
+func (t *Transport) checkHello(hello wire.PeerHello, ownProof []byte) error {
 	if t.opts.CheckHello == nil {
 		return nil
 	}
-	if err := t.opts.CheckHello(hello); err != nil {
+	err := t.opts.CheckHello(hello)
+	if notice, ok := errors.AsType[Notice](err); ok {
+		signed := signNotice(t.secrets()[0], ownProof, string(notice))
+		return &refusal{local: err.Error(), remote: signed, code: wire.CodeClusterReplaced}
+	}
+	if err != nil {
 		return &refusal{local: err.Error(), remote: err.Error()}
 	}
 	return nil

@@ -74,6 +74,9 @@ type Options struct {
 	// secret. This includes nodes of other clusters, and nodes that have known this address under another node id. If
 	// it returns an error, the node is refused with the error's text. Default: no call.
 	CheckHello func(wire.PeerHello) error
+	// Replaced is called when the node from has refused this one with a [Notice], and has proved the secret if there is
+	// one. Default: no call.
+	Replaced func(from uint16, n Notice)
 
 	// Receive is called with each frame from another node, in order, and never concurrently for the same node and
 	// priority. [wire.Type.IsPeer] is true for the frame's type. The payload is valid until Receive returns. While

@@ -74,6 +74,9 @@ const (
 	CodeUnknownSchema Code = 0x21
 	// CodeSchemaRefused is for a change that the schema registry refuses, such as an invalid or incompatible schema.
 	CodeSchemaRefused Code = 0x22
+	// CodeClusterReplaced refuses the handshake of a node whose cluster a promoted standby has replaced. Clients never
+	// get it.
+	CodeClusterReplaced Code = 0x23
 )
 
 var codeNames = map[Code]string{
@@ -108,6 +111,7 @@ var codeNames = map[Code]string{
 	CodeQuotaExceeded:      "quota_exceeded",
 	CodeUnknownSchema:      "unknown_schema",
 	CodeSchemaRefused:      "schema_refused",
+	CodeClusterReplaced:    "cluster_replaced",
 }
 
 // String returns the name of the code, such as "invalid_offset", or "code 0x42" for an unknown code.

@@ -83,13 +83,15 @@ type tables struct {
 	// that state.
 	mu sync.RWMutex
 
-	log          logTable   // how far the log has been read and applied
-	clock        clockTable // when entries were appended, and how far nodes may clean
-	topics       topicTable
-	objects      objectTable // objects in tiered storage
-	transactions transactionTable
-	producers    producerTable
-	bucket       bucketTable // which leaders have written to the backup bucket
+	log              logTable   // how far the log has been read and applied
+	clock            clockTable // when entries were appended, and how far nodes may clean
+	topics           topicTable
+	objects          objectTable // objects in tiered storage
+	transactions     transactionTable
+	producers        producerTable
+	bucket           bucketTable    // which leaders have written to the backup bucket
+	promotions       promotionTable // which clusters this one has replaced
+	defaultRetention defaultRetentionTable
 
 	waiters       waiters         // readers that wait for new records
 	savedCleaning watermark.State // the cleaning progress that the node has saved on disk
@@ -129,7 +131,10 @@ func New(maxPartitions int, defaults Policy) *Catalog {
 		transactions: &c.transactions,
 		maxPairs:     MaxProducers,
 	}
-	c.all = []table{&c.log, &c.clock, &c.topics, &c.objects, &c.transactions, &c.producers, &c.bucket}
+	c.all = []table{
+		&c.log, &c.clock, &c.topics, &c.objects, &c.transactions, &c.producers, &c.bucket,
+		&c.promotions, &c.defaultRetention,
+	}
 
 	c.waiters = waiters{tables: &c.tables, byPartition: map[uint32]*Position{}}
 	// c.savedCleaning is the node's saved cleaning progress. Until SetSavedCleaningState supplies it, assume that the

@@ -12,18 +12,20 @@ import (
 // checkpointPart is one decoded log entry of a checkpoint. A checkpoint is a snapshot of the catalog, which the leader
 // splits into parts so that it can append them between other entries.
 type checkpointPart struct {
-	level          Level  // like Kafka's metadata.version
-	number         uint64 // 0 for the first part
-	last           bool
-	nextPartition  uint32         // the cluster-wide number that the next new partition will get
-	producerIDs    idSpace        // determines the producer ids that the log issues
-	formerClusters formerClusters // former clusters from which the log was restored; only in part 0
-	clock          clockState     // the leader's time and the cleaning limits; only in part 0
-	timeline       timeline       // when entries were appended; only in part 0
-	bucket         BucketState    // who writes to the backup bucket; only in part 0
-	topics         []checkpointTopic
-	evictionFloors []evictionFloor // upper bounds for the ids of evicted producers
-	producers      []producer
+	level            Level  // like Kafka's metadata.version
+	number           uint64 // 0 for the first part
+	last             bool
+	nextPartition    uint32           // the cluster-wide number that the next new partition will get
+	producerIDs      idSpace          // determines the producer ids that the log issues
+	formerClusters   formerClusters   // former clusters from which the log was restored; only in part 0
+	promotions       Promotions       // only in part 0
+	defaultRetention DefaultRetention // only in part 0
+	clock            clockState       // the leader's time and the cleaning limits; only in part 0
+	timeline         timeline         // when entries were appended; only in part 0
+	bucket           BucketState      // who writes to the backup bucket; only in part 0
+	topics           []checkpointTopic
+	evictionFloors   []evictionFloor // upper bounds for the ids of evicted producers
+	producers        []producer
 }
 
 // checkpointTopic is a topic as a checkpoint of the catalog stores it.
@@ -44,6 +46,9 @@ func (p *checkpointPart) hasFormerClusters() bool {
 	return p.isFirstPart() && wasRestored
 }
 
+// hasStandbyFields reports whether this part of a metadata snapshot has the promotions and the default retention.
+func (p *checkpointPart) hasStandbyFields() bool { return p.isFirstPart() && p.level >= StandbyLevel }
+
 // appendHeader encodes the fields of a checkpoint part that precede its topics.
 func (p *checkpointPart) appendHeader(dst []byte) []byte {
 	// Bit 0 marks the last part. The other bits hold the format level, which is like Kafka's metadata.version.
@@ -59,6 +64,10 @@ func (p *checkpointPart) appendHeader(dst []byte) []byte {
 	}
 	if p.hasFormerClusters() {
 		dst = p.formerClusters.appendTo(dst)
+	}
+	if p.hasStandbyFields() {
+		dst = p.promotions.appendTo(dst)
+		dst = p.defaultRetention.appendTo(dst)
 	}
 	return dst
 }
@@ -115,6 +124,10 @@ func parsePart(body []byte) (*checkpointPart, error) {
 	}
 	if p.hasFormerClusters() {
 		p.formerClusters = readFormerClusters(&d)
+	}
+	if p.hasStandbyFields() {
+		p.promotions = readPromotions(&d)
+		p.defaultRetention = readDefaultRetention(&d)
 	}
 	p.topics = readTopics(&d)
 	for n := d.UvarintUpTo(math.MaxUint32); n > 0 && !d.Failed(); n-- {

@@ -88,6 +88,13 @@ func (c *Catalog) SetCluster(id uint64) {
 	c.topics.cluster = id
 }
 
+// Cluster returns the id of the log's cluster, or 0 while the node is in none.
+func (r *Reader) Cluster() uint64 {
+	r.mu.RLock()
+	defer r.mu.RUnlock()
+	return r.topics.cluster
+}
+
 // TopicID returns the id of a topic.
 func (r *Reader) TopicID(t Topic) TopicID {
 	r.mu.RLock()

@@ -34,6 +34,31 @@ func (c *Config) retentionLimits() RetentionLimits {
 	}
 }
 
+// defaults returns the limits that apply to topics without settings of their own.
+func (l RetentionLimits) defaults() catalog.DefaultRetention {
+	return catalog.DefaultRetention{Millis: l.Millis, Bytes: l.Bytes}
+}
+
+// deleteMoreThan reports whether a node with the limits l would delete records or backups that one with other keeps.
+func (l RetentionLimits) deleteMoreThan(other RetentionLimits) bool {
+	hasBackups := other.BucketKeepMillis != 0
+	return l.defaults().DeletesMoreThan(other.defaults()) ||
+		hasBackups && catalog.IsLowerLimit(l.BucketKeepMillis, other.BucketKeepMillis)
+}
+
+// recordDefaultRetention lets a leader that has standbys tell them which default retention the voters have agreed on.
+func (c *Core) recordDefaultRetention() {
+	own := c.cfg.retentionLimits().defaults()
+	if !c.state.nodeList.hasStandby() || own == c.catalog.DefaultRetention() {
+		return
+	}
+	if c.err != nil || !c.leads() || !c.catalogIsCurrent() || len(c.disputedDefaults()) > 0 {
+		return
+	}
+	c.propose(c.newInternalEntry(own.Encode()))
+	c.processReady() // so that the catalog has the entry
+}
+
 // majorityReports reports whether a condition holds for a majority of the voters, according to the latest status report
 // of each follower. The leader always counts itself. During a change of membership, it needs a majority of both the old
 // and the new voters. The result is false on a node that does not lead.

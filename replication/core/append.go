@@ -674,6 +674,9 @@ func (a *Append) hasProducer() bool {
 // its base offset. If the log already has the batch, it sets b.Duplicate, and raises *duplicateIndex to the index of
 // the entry that holds it. markers are the transaction markers that precede the batch in the new entry.
 func (c *Core) assignOffset(b *Batch, markers []catalog.Marker, duplicateIndex *uint64) (err error) {
+	if c.catalog.IsReadOnlyDrill() && !c.isInternalPartition(b.Partition) {
+		return catalog.ErrDrill
+	}
 	if b.BaseOffset, err = c.catalog.EndOffset(b.Partition); err != nil {
 		return err
 	}

@@ -157,7 +157,7 @@ func (c *Core) becomeInitialVoter() {
 	for _, p := range c.state.initialVoters {
 		voters = append(voters, uint64(p))
 		n, _ := configured.get(p.Node())
-		c.state.nodeList = c.state.nodeList.with(Node{p.Node(), n.Address})
+		c.state.nodeList = c.state.nodeList.with(Node{ID: p.Node(), Address: n.Address})
 	}
 	// A new log begins after entry 1, which stands for the initial membership and counts as committed in term 1.
 	position := initialPosition(c.state.cluster)
@@ -258,6 +258,9 @@ func (c *Core) joinCluster(m *Message) {
 	// Adopt the sender's list of nodes. planted.Bug is false, except in test builds that inject a deliberate bug.
 	if !planted.Bug("list lost at snapshot") {
 		c.adoptNodeList(m.list)
+	}
+	if c.err != nil {
+		return
 	}
 	if planted.Bug("vote while blank") {
 		for _, p := range m.InitialVoters {

@@ -552,7 +552,7 @@ func (r *messageReader) report() Report {
 func (m *Message) appendStored(b []byte) [][]byte {
 	b = field.AppendUvarints(b, m.FirstIndex, m.LastIndex)
 	hasEntries := m.Stored != nil
-	b = appendBool(b, hasEntries)
+	b = field.AppendBool(b, hasEntries)
 	if !hasEntries {
 		return [][]byte{b}
 	}

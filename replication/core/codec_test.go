@@ -273,7 +273,7 @@ func someList(rng *rand.Rand) (l nodeList) {
 	l.index = random(rng)
 	for range rng.IntN(4) {
 		l = nodeList{
-			l.index, l.with(Node{NodeID(1 + rng.IntN(MaxNodeID)), string(make([]byte, rng.IntN(20)))}).nodes, nil,
+			l.index, l.with(Node{ID: NodeID(1 + rng.IntN(MaxNodeID)), Address: string(make([]byte, rng.IntN(20)))}).nodes, nil,
 		}
 		if n := len(l.nodes); rng.IntN(2) == 0 {
 			l.leaving = []NodeID{l.nodes[n-1].ID}

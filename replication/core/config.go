@@ -38,6 +38,8 @@ type Config struct {
 	// MaxLag is the number of records by which a follower may be behind and still count as in sync. Records that were
 	// appended during the last [SlowStepTimeouts] election timeouts do not count.
 	MaxLag uint64
+	// Tick is the interval at which the caller calls [Core.Tick]. 0 means 100 ms.
+	Tick time.Duration
 	// ElectionTicks is the election timeout in ticks, at least 3. raft adds a random time of up to the same length. A
 	// leader sends heartbeats every tick.
 	ElectionTicks int
@@ -74,7 +76,8 @@ type Config struct {
 	// what they may remove. 0 means 100.
 	RetentionTicks int
 	// AwayTicks is how long the other nodes keep the entries that a member is missing while it makes no progress. After
-	// that, the member needs a state transfer. 0 means 864,000, which is a day at 10 ticks per second.
+	// that, the member needs a state transfer. It also limits how far a standby may lag. 0 means 864,000, which is a
+	// day at 10 ticks per second.
 	AwayTicks int
 	// BackedUpIndex, if set, returns the index after which the continuous backup still needs the entries. The leader
 	// lets no member clean beyond it, unless a disk is full or too many aborted transactions wait to be purged.
@@ -104,6 +107,7 @@ const (
 
 // Defaults for the fields of Config.
 const (
+	defaultTick             = 100 * time.Millisecond
 	defaultMaxInFlightBytes = 32 << 20
 	defaultRecentBytes      = 4 << 20 // size of the cache of the newest entries
 	defaultRetentionTicks   = 100     // minimum interval between entries that tell the nodes what they may remove
@@ -112,6 +116,7 @@ const (
 
 // withDefaults replaces zero fields with their defaults.
 func (c Config) withDefaults() Config {
+	c.Tick = cmp.Or(c.Tick, defaultTick)
 	c.MaxLevel = cmp.Or(c.MaxLevel, catalog.MaxLevel)
 	c.MaxInFlightBytes = cmp.Or(c.MaxInFlightBytes, defaultMaxInFlightBytes)
 	c.RecentBytes = cmp.Or(c.RecentBytes, defaultRecentBytes)

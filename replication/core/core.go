@@ -40,7 +40,8 @@ type Core struct {
 	lostCommitted bool   // the log has lost committed entries: see rejoinAfterDataLoss
 	saved         saved
 	// durableLevel is the format level in the state file on the disk. It lags behind state.level during a save.
-	durableLevel catalog.Level
+	durableLevel  catalog.Level
+	durableCommit uint64 // the commit index in that file
 
 	knownCommit knownCommit // the newest entry that this node knows to be committed
 	dispute     *dispute    // set while the node ignores a leader that is missing committed entries
@@ -137,6 +138,9 @@ func New(cfg Config) (*Core, error) {
 	if err := st.level.Check(cfg.MaxLevel); err != nil {
 		return nil, fmt.Errorf("the log has %w", err)
 	}
+	if st.phase == phasePromoting {
+		return nil, fmt.Errorf("%w: its promotion is unfinished: call ResumePromotion first", ErrState)
+	}
 	if st.self != 0 && st.self.Node() != cfg.Self {
 		return nil, fmt.Errorf("%w: it belongs to node %d, not to node %d", ErrState, st.self.Node(), cfg.Self)
 	}
@@ -162,10 +166,10 @@ func New(cfg Config) (*Core, error) {
 	if len(c.state.nodeList.nodes) == 0 && st.inCluster() {
 		c.state.nodeList.nodes = []Node{{ID: cfg.Self}} // the log was made from the files of another one
 	}
-	c.durableLevel = st.level
+	c.durableLevel, c.durableCommit = st.level, st.commit
 	c.recordBoot()
 	c.nodesChanged = true
-	c.recoverKnownCommit()
+	c.knownCommit = recoveredCommit(c.log, st.cluster)
 	if err := c.startCatalog(); err != nil {
 		return nil, err
 	}
@@ -190,10 +194,10 @@ func New(cfg Config) (*Core, error) {
 	return c, c.err
 }
 
-// mayHaveUntrackedAborts reports whether the only voter's log may still have batches of aborted transactions that the
+// mayHaveUntrackedAborts reports whether the log may still have batches of aborted transactions that the
 // catalog no longer lists as aborted. Consumers would take such batches for committed.
 func (c *Core) mayHaveUntrackedAborts() bool {
-	// This includes what uncommitted entries drop from the list, because the only voter will commit them all.
+	// This includes what uncommitted entries drop from the list, because the only voter or a promotion commits them.
 	forgottenUpTo := c.catalog.AbortsForgottenUpTo()
 	return c.watermarks.HasForgottenAborts(watermark.View{AbortsForgottenUpTo: forgottenUpTo})
 }
@@ -291,7 +295,7 @@ func (c *Core) Written(w *Write, err error) {
 	}
 	if w.state != nil && err == nil {
 		// The write has saved the state file, so the format level and cleaning progress in it now survive a crash.
-		c.durableLevel = w.level
+		c.durableLevel, c.durableCommit = w.level, w.commit
 		c.watermarks.FinishSave(w.watermarks)
 		c.catalog.SetSavedCleaningState(w.watermarks)
 	}
@@ -434,6 +438,7 @@ func (c *Core) tickMember() {
 	switch {
 	case c.role == raft.StateLeader:
 		c.tickLeader()
+		c.recordDefaultRetention()
 		c.tickRetention()
 		c.tickForgetAborted()
 		c.tickCheckpoint()

@@ -56,13 +56,15 @@ type dispute struct {
 // If it still leads after three, a majority agrees with it, and this node stops with an error.
 const disputeTimeouts = 3
 
-// recoverKnownCommit restores, at startup, which entry the node last knew to be committed. noteCommit has saved that in
+// recoveredCommit returns, at startup, which entry the node last knew to be committed. noteCommit has saved that in
 // the log's hint, a small array of numbers in the state file. The first number is the cluster id, so that a hint from
 // another cluster is ignored.
-func (c *Core) recoverKnownCommit() {
-	if h := c.log.RecoveredHint(); h[0] == c.state.cluster {
-		c.knownCommit = knownCommit{index: h[1], term: h[2], learnedInTerm: h[3], leader: PeerID(h[4])}
+func recoveredCommit(log *storage.Log, cluster uint64) knownCommit {
+	h := log.RecoveredHint()
+	if h[0] != cluster {
+		return knownCommit{}
 	}
+	return knownCommit{index: h[1], term: h[2], learnedInTerm: h[3], leader: PeerID(h[4])}
 }
 
 // noteCommit remembers e as the newest committed entry, so that the node can later detect a leader that has lost it. It

@@ -7,8 +7,16 @@ import (
 	"github.com/zue-log/zue/replication/planted"
 )
 
-// newClusterID draws a random cluster id. The low bit is set, because 0 means no cluster.
+// newClusterID draws a random cluster id. It is odd, so it is neither 0, which means no cluster, nor the id of a
+// promoted cluster.
 func newClusterID(rng *rand.Rand) uint64 { return rng.Uint64() | 1 }
+
+// newPromotedClusterID draws a random cluster id for a promoted standby. It is even, and not 0.
+func newPromotedClusterID(rng *rand.Rand) uint64 { return max(rng.Uint64()&^1, 2) }
+
+// IsPromoted reports whether the cluster with this id was formed by promoting a standby. A node can thus tell where in
+// the bucket its cluster's backup is, before it has read or even received the log.
+func IsPromoted(cluster uint64) bool { return cluster != 0 && cluster%2 == 0 }
 
 // NodeID is the number of a node in cluster.conf, from 1 to [MaxNodeID].
 type NodeID uint16

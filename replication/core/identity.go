@@ -3,8 +3,6 @@ package core
 import (
 	"fmt"
 	"math/rand/v2"
-
-	"github.com/zue-log/zue/replication/catalog"
 )
 
 // Identity describes the node that a log belongs to. It can be read before the log is opened, or if the log cannot be
@@ -52,7 +50,7 @@ func (id Identity) ListIndex() uint64 { return id.list.index }
 // and the loss would go unnoticed.
 func (id Identity) Rejoin(rng *rand.Rand) []byte {
 	st := state{
-		level:    catalog.FirstLevel,
+		level:    id.list.level(),
 		phase:    phaseJoining,
 		cluster:  id.Cluster,
 		self:     newPeerID(id.Peer.Node(), rng.Uint64()),

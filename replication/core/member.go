@@ -33,6 +33,7 @@ type peer struct {
 	// had replicated at the last check, and progressTick the tick at which that last changed.
 	progress     progress
 	progressTick uint64
+	joinedTick   uint64 // tick at which this leader added it to the membership; 0: an earlier leader did
 }
 
 // noteHeard records that a message from the node has arrived at this tick. It adds 1, because 0 means never.
@@ -78,7 +79,7 @@ func (c *Core) stepRaft(m *pb.Message) error {
 	if sentByLeader(m) {
 		c.noteLeaderContact(PeerID(m.GetFrom()))
 	}
-	if c.rawNode == nil {
+	if c.err != nil || c.rawNode == nil {
 		return nil
 	}
 	switch m.GetType() {
@@ -100,9 +101,15 @@ func (c *Core) stepRaft(m *pb.Message) error {
 		if c.err != nil || c.rawNode == nil {
 			return nil // the node has just failed, or stopped raft
 		}
-		if parseErr == nil && c.needsStateTransfer(&s, m.GetTerm()) {
-			c.startStateTransfer(&s)
-			return nil
+		if parseErr == nil && c.replacesLog(&s, m.GetTerm()) {
+			if c.stopsToKeepLog() {
+				return nil
+			}
+			// A snapshot contains no records. It only names a log position, so the node needs the records before it.
+			if hasEarlierRecords := s.firstOffset != s.Offset; hasEarlierRecords {
+				c.startStateTransfer(&s)
+				return nil
+			}
 		}
 	case pb.MsgReadIndex:
 		if !c.mayServeReadIndex() {
@@ -127,7 +134,7 @@ func (c *Core) noteLeaderContact(leader PeerID) {
 	if c.copier != nil && c.rawNode == nil {
 		c.leader = leader // raft is stopped while the node copies the log, but status reports must reach the leader
 	}
-	if c.lostCommitted {
+	if c.lostCommitted && !c.stopsToKeepLog() {
 		// This node had lost committed entries, and asked to join with a new raft id. The message shows that a leader
 		// has accepted that id, and will send all entries again.
 		c.resetLog()
@@ -220,7 +227,7 @@ func (c *Core) listedUnderOldID() bool {
 func (c *Core) join() {
 	conf := c.conf()
 	self := uint64(c.state.self)
-	joining := c.state.phase == phaseJoining && !slices.Contains(conf.GetVoters(), self)
+	joining := (c.state.phase == phaseJoining || c.isStandby()) && !slices.Contains(conf.GetVoters(), self)
 	// Being listed as a learner does not prove that the leader has added this node, because receiving a snapshot has
 	// the same effect. So a learner asks again if no leader contacts it.
 	if joining && (!slices.Contains(conf.GetLearners(), self) || c.leaderless()) {
@@ -267,6 +274,7 @@ func (c *Core) addLearner(p PeerID) {
 	sameNode := func(l PeerID) bool { return l.Node() == p.Node() }
 	changes = append(changes, removals(peerIDs(conf.GetLearners()), sameNode)...)
 	c.membership.peer(p).noteHeard(c.ticks)
+	c.membership.peer(p).joinedTick = c.ticks
 	_ = c.changeMembers(changes) // the node repeats its request
 }
 
@@ -330,22 +338,21 @@ func (c *Core) tickLeader() {
 		_ = c.changeMembers(nil) // if it fails, the next tick tries again
 	}
 	var stuck PeerID // 0: none
-	var learners []PeerID
-	c.rawNode.WithProgress(func(id uint64, typ raft.ProgressType, pr tracker.Progress) {
+	c.rawNode.WithProgress(func(id uint64, _ raft.ProgressType, pr tracker.Progress) {
 		p := PeerID(id)
 		awaitsSnapshot := p != c.state.self && pr.State == tracker.StateSnapshot
 		if awaitsSnapshot && c.ticks-c.membership.peer(p).snapshotSentTick >= uint64(c.cfg.ElectionTicks) {
 			stuck = p // the snapshot may have been lost
 		}
-		// A new voter must also support the log's format, and must not hold aborted batches that look committed.
-		if typ == raft.ProgressTypeLearner && c.caughtUp(p, pr.Match) && c.knowsLevel(p) && !c.mayHaveStaleAborts(p) {
-			learners = append(learners, p)
-		}
 	})
 	if stuck != 0 {
 		c.rawNode.ReportSnapshot(uint64(stuck), raft.SnapshotFailure)
 	}
-	c.promote(learners)
+	if c.switchingSites() {
+		c.continueSwitch()
+	} else {
+		c.promote(c.promotable(c.fitLearners()))
+	}
 	c.dropStaleLearner()
 	c.tickNodeList() // continue to add and remove nodes
 	if c.err != nil || c.rawNode == nil || c.role != raft.StateLeader {
@@ -365,6 +372,18 @@ func (c *Core) caughtUp(p PeerID, match uint64) bool {
 	return ok && c.heardRecently(p) && lag <= c.cfg.MaxLag+c.tail.recentRecords()
 }
 
+// fitLearners returns the learners that could vote now. They have caught up, support the log's format, and have no
+// aborted batches that look committed.
+func (c *Core) fitLearners() (learners []PeerID) {
+	c.rawNode.WithProgress(func(id uint64, typ raft.ProgressType, pr tracker.Progress) {
+		p := PeerID(id)
+		if typ == raft.ProgressTypeLearner && c.caughtUp(p, pr.Match) && c.knowsLevel(p) && !c.mayHaveStaleAborts(p) {
+			learners = append(learners, p)
+		}
+	})
+	return learners
+}
+
 // promotable selects which of the caught-up learners the leader should make voters now. It keeps the number of voters
 // odd, because four voters tolerate no more failures than three. So a cluster of three waits until it can promote two
 // learners at once.
@@ -373,9 +392,7 @@ func (c *Core) promotable(learners []PeerID) []PeerID {
 	replaces := func(p PeerID) bool {
 		return slices.ContainsFunc(voters, func(id uint64) bool { return PeerID(id).Node() == p.Node() })
 	}
-	learners = slices.DeleteFunc(learners, func(p PeerID) bool {
-		return slices.Contains(c.state.nodeList.leaving, p.Node())
-	})
+	learners = slices.DeleteFunc(learners, func(p PeerID) bool { return !c.shouldVote(p.Node()) })
 	// A learner that replaces an earlier raft id of its own node leaves the number of voters unchanged.
 	if i := slices.IndexFunc(learners, replaces); i >= 0 {
 		return learners[i : i+1]
@@ -403,11 +420,10 @@ func (c *Core) promotable(learners []PeerID) []PeerID {
 	return learners[:count]
 }
 
-// promote turns learners that have caught up into voters, as far as that is safe now. The same change of membership
-// removes the earlier raft ids of their nodes.
+// promote turns learners into voters. The same change of membership removes the earlier raft ids of their nodes.
 func (c *Core) promote(learners []PeerID) {
 	var changes []*pb.ConfChangeSingle
-	for _, p := range c.promotable(learners) {
+	for _, p := range learners {
 		changes = append(changes, &pb.ConfChangeSingle{Type: pb.ConfChangeAddNode.Enum(), NodeId: new(uint64(p))})
 		otherIncarnation := func(m PeerID) bool { return m != p && m.Node() == p.Node() }
 		changes = append(changes, removals(members(c.conf()), otherIncarnation)...)

@@ -9,6 +9,7 @@ import (
 
 	pb "go.etcd.io/raft/v3/raftpb"
 
+	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/internal/field"
 	"github.com/zue-log/zue/replication/planted"
 )
@@ -26,6 +27,8 @@ import (
 type Node struct {
 	ID      NodeID
 	Address string // host:port; empty: not known
+	// Standby says that the node gets the log, but must not vote or lead. See docs/internals/standby.md.
+	Standby bool
 }
 
 func compareNodes(a, b Node) int { return cmp.Compare(a.ID, b.ID) }
@@ -44,6 +47,12 @@ const (
 	maxListBytes = 1536
 )
 
+// Flags of a node in an encoded list.
+const (
+	flagLeaving = 1 << iota
+	flagStandby // from catalog.StandbyLevel on
+)
+
 func (l *nodeList) get(id NodeID) (Node, bool) {
 	at, ok := slices.BinarySearchFunc(l.nodes, Node{ID: id}, compareNodes)
 	if !ok {
@@ -58,7 +67,29 @@ func (l *nodeList) mayJoin(id NodeID) bool {
 		return true // a deliberate bug, only in test builds
 	}
 	_, listed := l.get(id)
-	return listed && !slices.Contains(l.leaving, id)
+	return listed && !l.isLeaving(id)
+}
+
+// isLeaving reports whether a node is being removed.
+func (l *nodeList) isLeaving(id NodeID) bool { return slices.Contains(l.leaving, id) }
+
+// isStandby reports whether a node is listed as a standby.
+func (l *nodeList) isStandby(id NodeID) bool {
+	n, _ := l.get(id)
+	return n.Standby
+}
+
+// hasStandby reports whether any node is listed as a standby.
+func (l *nodeList) hasStandby() bool {
+	return slices.ContainsFunc(l.nodes, func(n Node) bool { return n.Standby })
+}
+
+// level returns the lowest format level whose programs can read the list.
+func (l *nodeList) level() catalog.Level {
+	if l.hasStandby() {
+		return catalog.StandbyLevel
+	}
+	return catalog.FirstLevel
 }
 
 // with returns a copy of the list in which node n is added or replaced. The copy's index is 0, because it is in no log
@@ -74,8 +105,8 @@ func appendList(b []byte, l *nodeList) []byte {
 	b = binary.LittleEndian.AppendUint16(b, uint16(len(l.nodes)))
 	for _, n := range l.nodes {
 		b = binary.LittleEndian.AppendUint16(b, uint16(n.ID))
-		b = appendBool(b, slices.Contains(l.leaving, n.ID))
-		b = append(b, byte(len(n.Address)))
+		flags := bitIf(l.isLeaving(n.ID), flagLeaving) | bitIf(n.Standby, flagStandby)
+		b = append(b, byte(flags), byte(len(n.Address)))
 		b = append(b, n.Address...)
 	}
 	return b
@@ -90,16 +121,16 @@ func appendIndexedList(b []byte, l *nodeList) []byte {
 func readList(r *field.Reader) (l nodeList) {
 	last := NodeID(0)
 	for count := r.Uint16(); count > 0; count-- {
-		id, leaving := NodeID(r.Uint16()), r.Bool()
+		id, flags := NodeID(r.Uint16()), r.Byte()
 		address := string(r.Bytes(uint64(r.Byte())))
-		if r.Failed() || id <= last || id > MaxNodeID {
+		if r.Failed() || id <= last || id > MaxNodeID || flags > flagLeaving|flagStandby {
 			r.Fail("its list of nodes is invalid")
 			return nodeList{}
 		}
-		if leaving {
+		if flags&flagLeaving != 0 {
 			l.leaving = append(l.leaving, id)
 		}
-		l.nodes = append(l.nodes, Node{id, address})
+		l.nodes = append(l.nodes, Node{ID: id, Address: address, Standby: flags&flagStandby != 0})
 		last = id
 	}
 	return l
@@ -142,8 +173,18 @@ func (c *Core) knownNodes() []Node {
 	return nodes
 }
 
-// others returns the numbers of all known nodes, without this one.
-func (c *Core) others() []NodeID { return c.otherIDs(c.knownNodes()) }
+// others returns the numbers of all known nodes, without this one. Standbys come last, because they are far away.
+func (c *Core) others() []NodeID {
+	var near, far []NodeID
+	for _, id := range c.otherIDs(c.knownNodes()) {
+		if c.state.nodeList.isStandby(id) {
+			far = append(far, id)
+		} else {
+			near = append(near, id)
+		}
+	}
+	return append(near, far...)
+}
 
 // otherIDs returns the numbers of nodes, without that of this node.
 func (c *Core) otherIDs(nodes []Node) (ids []NodeID) {
@@ -169,8 +210,13 @@ func (c *Core) adoptNodeList(l nodeList) {
 	if len(l.nodes) == 0 || l.index < c.state.nodeList.index {
 		return
 	}
+	if err := l.level().Check(c.cfg.MaxLevel); err != nil {
+		c.fail(fmt.Errorf("the list of nodes has %w", err))
+		return
+	}
 	c.state.nodeList = l
-	c.unlistedSenders = nil // they were unlisted according to the old list
+	c.state.level = max(c.state.level, l.level()) // a new node gets the list before any entry
+	c.unlistedSenders = nil                       // they were unlisted according to the old list
 	c.nodesChanged = true
 }
 
@@ -236,6 +282,8 @@ type pendingAdd struct {
 // can do this. self is the leader's own address, which replaces the listed one unless it is empty. A single server
 // first starts raft, and appends wait in the meantime. The error is ErrChanging if the caller must try again.
 //
+// n.Standby matters only for a new node, because only [Core.Switch] changes it. A standby needs catalog.StandbyLevel.
+//
 // The change may still fail after AddNode has returned. It is done when [Core.Nodes] has it.
 func (c *Core) AddNode(n Node, self string) error {
 	defer c.recoverPanic()
@@ -250,6 +298,9 @@ func (c *Core) AddNode(n Node, self string) error {
 		return fmt.Errorf("add node %d: %w", n.ID, c.readOnlyErr)
 	case !c.leads() || c.pendingAdd != nil:
 		return fmt.Errorf("add node %d: %w", n.ID, ErrChanging)
+	}
+	if err := c.checkStandby(&n); err != nil {
+		return fmt.Errorf("add node %d: %w", n.ID, err)
 	}
 	if c.singleServer == nil {
 		return c.addNode(n, self)
@@ -278,7 +329,7 @@ func (c *Core) addNode(n Node, self string) error {
 		return fmt.Errorf("add node %d: %w", n.ID, ErrChanging)
 	}
 	if self != "" {
-		list = list.with(Node{c.cfg.Self, self})
+		list = list.with(Node{ID: c.cfg.Self, Address: self, Standby: list.isStandby(c.cfg.Self)})
 	}
 	for _, o := range list.nodes {
 		if o.ID != n.ID && o.Address == n.Address && n.Address != "" {
@@ -318,6 +369,9 @@ func (c *Core) Remove(ids ...NodeID) error {
 		if _, listed := list.get(id); !listed {
 			return fmt.Errorf("remove node %d: it is not in the cluster", id)
 		}
+	}
+	if !slices.ContainsFunc(list.nodes, func(n Node) bool { return !n.Standby && list.mayJoin(n.ID) }) {
+		return fmt.Errorf("remove nodes %v: no node that may vote would remain", ids)
 	}
 	leaves := func(p PeerID) bool { return slices.Contains(ids, p.Node()) }
 	remaining := len(slices.DeleteFunc(peerIDs(c.conf().GetVoters()), leaves))
@@ -369,12 +423,12 @@ func (c *Core) removeLeavingNodes() {
 		return // that change may add one of the leaving nodes
 	}
 	l := &c.state.nodeList
-	changes := removals(members(c.conf()), func(p PeerID) bool { return slices.Contains(l.leaving, p.Node()) })
+	changes := removals(members(c.conf()), func(p PeerID) bool { return l.isLeaving(p.Node()) })
 	if len(changes) > 0 {
 		_ = c.changeMembers(changes) // if it fails, the next tick tries again
 		return
 	}
-	isLeaving := func(n Node) bool { return slices.Contains(l.leaving, n.ID) }
+	isLeaving := func(n Node) bool { return l.isLeaving(n.ID) }
 	rest := nodeList{nodes: slices.DeleteFunc(slices.Clone(l.nodes), isLeaving)}
 	_ = c.proposeNodeList(rest) // as above
 }

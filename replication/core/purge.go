@@ -2,7 +2,9 @@ package core
 
 import (
 	"go.etcd.io/raft/v3"
+	"go.etcd.io/raft/v3/tracker"
 
+	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/planted"
 	"github.com/zue-log/zue/replication/watermark"
 )
@@ -26,16 +28,23 @@ func (c *Core) tickForgetAborted() {
 		if c.confChangePending() {
 			return // a new member may be getting entries
 		}
-		for _, p := range members(c.conf()) {
-			if p != c.state.self {
+		c.rawNode.WithProgress(func(id uint64, _ raft.ProgressType, pr tracker.Progress) {
+			if p := PeerID(id); p != c.state.self && !c.mustForgetWithout(p, pr.Match) {
 				others = append(others, c.membership.peer(p).report.Progress)
 			}
-		}
+		})
 	}
 	purgedUpTo := watermark.AbortsPurgedByAll(c.watermarks.Report(), others)
 	if body := c.catalog.EncodeForgetAborts(purgedUpTo); body != nil {
 		c.propose(c.newInternalEntry(body))
 	}
+}
+
+// mustForgetWithout reports whether p is a standby for which the list of aborted transactions cannot wait. Even one that
+// is in sync must not fill the list, for example because its cleaner is stuck, since transactions would be refused.
+func (c *Core) mustForgetWithout(p PeerID, match uint64) bool {
+	almostFull := c.catalog.Reader().Transactions().AbortedRanges() >= catalog.MaxAborted/3*2
+	return c.isOverdueStandby(p, match) || almostFull && c.actsAsStandby(p)
 }
 
 // mayHaveStaleAborts reports whether, according to its last report, node p may still have batches of aborted

@@ -240,6 +240,9 @@ func (c *Core) appendEntry(w *Write, e *pb.Entry) error {
 	if err != nil {
 		return err
 	}
+	if stored.Kind == storage.KindControl && c.mayHaveUntrackedAborts() && c.stopsToKeepLog() {
+		return c.err // with this entry, the standby's aborted batches would look committed
+	}
 	if e.GetType() != pb.EntryNormal {
 		// This is a change of membership. No other one may be proposed until it is applied.
 		c.membership.pendingConfIndex = stored.Index
@@ -277,7 +280,7 @@ func (c *Core) attachState(w *Write, commit uint64) {
 	toSave := c.state
 	toSave.commit, toSave.applied = commit, min(toSave.applied, commit)
 	toSave.confs = boundConfs(toSave) // drop past memberships that do not fit into the file
-	w.level = toSave.level
+	w.level, w.commit = toSave.level, commit
 	w.syncsLog = toSave.cleanShutdown // a clean stop promises that all entries are durable
 	w.state = &storage.State{
 		Data: toSave.encode(),

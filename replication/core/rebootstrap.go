@@ -64,8 +64,8 @@ func ReadFormer(data []byte) (Former, error) {
 		Level:       st.level,
 		state:       st,
 	}
-	// The node was still copying the log from other nodes, or had not finished bootstrapping.
-	f.Incomplete = st.inStateTransfer() || st.phase == phasePromised
+	// The node was still copying the log from other nodes, or had not finished forming a cluster.
+	f.Incomplete = st.inStateTransfer() || st.phase == phasePromised || st.phase == phasePromoting
 	f.Alone = st.phase == phaseActive && st.isOnlyVoter()
 	f.Voters = peerIDs(slices.Concat(st.latestConf().GetVoters(), st.latestConf().GetVotersOutgoing()))
 	slices.Sort(f.Voters)
@@ -119,23 +119,11 @@ func Rebootstrap(
 		topics.Rebootstrap(rng.Uint32(), f.Level)
 	}
 	term := firstTerm(max(f.state.term, last.Term), now)
-	end, err := writeCheckpoint(log, topics, last, term)
-	if err != nil {
+	if err := writeCheckpoint(log, topics, last, term); err != nil {
 		return Identity{}, err
 	}
 	self := newPeerID(cmp.Or(f.NewNodeID, f.Peer.Node(), 1), rng.Uint64())
-	st := state{
-		phase:      phaseActive,
-		cluster:    newClusterID(rng),
-		self:       self,
-		term:       term,
-		commit:     end,
-		applied:    end,
-		nodeList:   nodeList{nodes: []Node{{ID: self.Node()}}},
-		level:      topics.Reader().Level(),
-		watermarks: watermark.BootstrapState(topics.Reader().Watermarks()),
-		confs:      []confAt{{last.Index, pb.EnsureConfState(&pb.ConfState{Voters: []uint64{uint64(self)}})}},
-	}
+	st := rebootstrappedState(newClusterID(rng), self, topics.Reader(), last.Index)
 	stateFile := storage.State{Data: st.encode(), HasTopics: true, KeepFromIndex: last.Index + 1}
 	if err := log.SetState(stateFile); err != nil {
 		return Identity{}, fmt.Errorf("bootstrap a new cluster: %w", err)
@@ -143,26 +131,42 @@ func Rebootstrap(
 	return Identity{Peer: self, Cluster: st.cluster, Member: true, Alone: true}, nil
 }
 
+// rebootstrappedState returns the state of the only member of a cluster that is formed from an existing log. raft's log
+// begins after startIndex, and topics has applied the checkpoint that follows.
+func rebootstrappedState(cluster uint64, self PeerID, topics *catalog.Reader, startIndex uint64) state {
+	return state{
+		phase:      phaseActive,
+		cluster:    cluster,
+		self:       self,
+		term:       topics.Term(),
+		commit:     topics.AppliedIndex(),
+		applied:    topics.AppliedIndex(),
+		nodeList:   nodeList{nodes: []Node{{ID: self.Node()}}},
+		level:      topics.Level(),
+		watermarks: watermark.BootstrapState(topics.Watermarks()),
+		confs:      []confAt{{startIndex, pb.EnsureConfState(&pb.ConfState{Voters: []uint64{uint64(self)}})}},
+	}
+}
+
 // writeCheckpoint appends a snapshot of the metadata directly to a log that ends at logEnd, without raft. The snapshot
-// may take several entries. It returns the index of the last one.
-func writeCheckpoint(log *storage.Log, topics *catalog.Catalog, logEnd storage.Position, term uint64) (uint64, error) {
+// may take several entries.
+func writeCheckpoint(log *storage.Log, topics *catalog.Catalog, logEnd storage.Position, term uint64) error {
 	firstIndex := logEnd.Index + 1
 	for index := firstIndex; ; index++ {
 		body, isLastPart := topics.CheckpointPart(index == firstIndex, maxPartBytes)
 		if body == nil {
-			return 0, fmt.Errorf("bootstrap a new cluster after entry %d: the catalog has changes in flight",
-				logEnd.Index)
+			return fmt.Errorf("bootstrap a new cluster after entry %d: the catalog has changes in flight", logEnd.Index)
 		}
 		e := storage.NewEntry(index, term, storage.KindControl, body)
 		if err := topics.Add(&e, logEnd.Offset); err != nil {
-			return 0, fmt.Errorf("checkpoint the catalog: %w", err)
+			return fmt.Errorf("checkpoint the catalog: %w", err)
 		}
 		if err := log.WriteEntries(e); err != nil {
-			return 0, fmt.Errorf("checkpoint the catalog: %w", err)
+			return fmt.Errorf("checkpoint the catalog: %w", err)
 		}
 		topics.Commit(index)
 		if isLastPart {
-			return index, nil
+			return nil
 		}
 	}
 }

@@ -267,7 +267,12 @@ func (c *Core) retentionCheckIsDue(requestedCleanIndex uint64) bool {
 	if c.hasUndatedRecords() {
 		sinceTick = c.retention.clockEntryTick // so that the first records after a pause are dated at once
 	}
-	return c.ticks-sinceTick >= uint64(c.cfg.RetentionTicks) || requestedCleanIndex > c.retention.requestedAtLastCheck
+	intervalTicks := c.cfg.RetentionTicks
+	if c.state.nodeList.hasStandby() {
+		// Clock entries show how far a standby lags, and from when on a promoted one is missing records.
+		intervalTicks = min(intervalTicks, c.cfg.ReportTicks)
+	}
+	return c.ticks-sinceTick >= uint64(intervalTicks) || requestedCleanIndex > c.retention.requestedAtLastCheck
 }
 
 // repairAwaitsPermission reports whether a member needs only the leader's permission to replace a damaged segment: the
@@ -292,7 +297,7 @@ func (c *Core) repairCleanIndex() uint64 {
 // aborted transactions is half full. Clients are then being refused, or soon will be.
 func (c *Core) cleaningIsUrgent() bool {
 	for id, p := range c.membership.peers {
-		if p.report.FreeSpace != SpaceForAll && c.heardRecently(id) {
+		if p.report.FreeSpace != SpaceForAll && c.heardRecently(id) && !c.actsAsStandby(id) {
 			return true
 		}
 	}
@@ -345,10 +350,10 @@ func (c *Core) nextGrant(old watermark.Limits) watermark.Grant {
 	if c.singleServer == nil {
 		c.rawNode.WithProgress(func(id uint64, _ raft.ProgressType, pr tracker.Progress) {
 			p := PeerID(id)
-			if p == c.state.self {
+			if p == c.state.self || c.isOverdueStandby(p, pr.Match) {
 				return
 			}
-			stuckTooLong := plan.WaitsFor(pr.Match) && c.shouldStopWaitingFor(p, pr.Match)
+			stuckTooLong := plan.WaitsFor(pr.Match) && !c.actsAsStandby(p) && c.shouldStopWaitingFor(p, pr.Match)
 			plan.Include(watermark.Member{
 				MatchIndex:      pr.Match,
 				CompactedUpTo:   c.membership.peer(p).report.CompactedUpTo,

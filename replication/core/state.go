@@ -22,12 +22,13 @@ type phase byte
 
 // Phases of a node.
 const (
-	phaseBlank    phase = iota // the log has no state
-	phasePromised              // has promised to be an initial voter of a new cluster, and has never voted
-	phaseActive                // is or was a member: raft runs
-	phaseJoining               // raft runs, but the node has never been a voter under its current raft id
-	phaseBackup                // no node uses this log: it is a backup
-	lastPhase     = phaseBackup
+	phaseBlank     phase = iota // the log has no state
+	phasePromised               // has promised to be an initial voter of a new cluster, and has never voted
+	phaseActive                 // is or was a member: raft runs
+	phaseJoining                // raft runs, but the node has never been a voter under its current raft id
+	phaseBackup                 // no node uses this log: it is a backup
+	phasePromoting              // a standby has left its cluster, and has not finished forming a new one
+	lastPhase      = phasePromoting
 )
 
 // state is the content of a node's state file: everything that it saves besides its entries. FORMAT.md describes the
@@ -57,6 +58,8 @@ type state struct {
 	// has rebooted since.
 	bootID        string
 	cleanShutdown bool
+	// promotion is set only in phasePromoting.
+	promotion pendingPromotion
 }
 
 // confAt is a raft membership, with the index of the entry at which it took effect.
@@ -101,13 +104,6 @@ func appendIDs[T ~uint64](b []byte, ids []T) []byte {
 	return b
 }
 
-func appendBool(b []byte, v bool) []byte {
-	if v {
-		return append(b, 1)
-	}
-	return append(b, 0)
-}
-
 // encode returns the bytes to save in the node's state file. FORMAT.md describes the fields.
 func (s *state) encode() []byte {
 	b := []byte{byte(s.level), byte(s.phase)}
@@ -122,7 +118,7 @@ func (s *state) encode() []byte {
 		for _, ids := range lists {
 			b = appendIDs(b, ids)
 		}
-		b = appendBool(b, c.conf.GetAutoLeave())
+		b = field.AppendBool(b, c.conf.GetAutoLeave())
 	}
 	b = binary.AppendUvarint(b, s.copyTarget.Index)
 	if s.inStateTransfer() {
@@ -136,7 +132,11 @@ func (s *state) encode() []byte {
 	b = w.CompactedUpTo.AppendTo(b)
 	b = field.AppendUvarints(b, w.UsedLimitVersion, w.MetLimitVersion, w.AbortsPurgedUpTo, w.TieredUpTo, w.CleanedAsOf)
 	b = appendWithLength(b, []byte(s.bootID))
-	return appendBool(b, s.cleanShutdown)
+	b = field.AppendBool(b, s.cleanShutdown)
+	if s.phase == phasePromoting {
+		b = field.AppendUvarints(b, uint64(s.promotion.mode), s.promotion.lastIndex)
+	}
+	return b
 }
 
 // decodeState decodes the data of a node's state file, which is empty if the log is new. It returns ErrBackup for the
@@ -191,6 +191,10 @@ func decodeAnyState(b []byte) (s state, err error) {
 	// Last come the machine's boot id, and whether the node has stopped cleanly.
 	s.bootID = string(d.Bytes(d.UvarintUpTo(maxBootID)))
 	s.cleanShutdown = d.Bool()
+	if s.phase == phasePromoting {
+		s.promotion.mode = catalog.PromotionMode(d.UvarintUpTo(uint64(catalog.WritableDrill)))
+		s.promotion.lastIndex = d.Uvarint()
+	}
 	if s.phase == phaseBlank || s.phase > lastPhase || s.self == 0 || s.cluster == 0 {
 		d.Fail("invalid phase, node or cluster")
 	}

@@ -31,7 +31,7 @@ func someState() state {
 			Progress: watermark.Progress{CompactedUpTo: watermark.NewPerTopic(290, watermark.Exception{Topic: 3, Index: 180}), AbortsPurgedUpTo: 260}, UsedLimitVersion: 295, MetLimitVersion: 270, TieredUpTo: 250,
 			CleanedAsOf: 280,
 		},
-		nodeList: nodeList{250, []Node{{1, "a.example:9001"}, {3, "b.example:9001"}, {4, ""}}, []NodeID{4}},
+		nodeList: nodeList{250, []Node{{ID: 1, Address: "a.example:9001"}, {ID: 3, Address: "b.example:9001"}, {ID: 4}}, []NodeID{4}},
 		copyTarget: transferTarget{
 			storage.Position{Index: 400, Term: 6, Offset: 900, ChainHash: 0x1234},
 			watermark.Transfer{SourceLimitVersion: 180, LeaderMetLimitVersion: 170},

@@ -29,6 +29,10 @@ import (
 // nodes.
 const maxCopyBytes = 4 << 20
 
+// standbyCopyTimeouts is the number of election timeouts for which a standby waits for such a response. If it asked
+// again sooner, the duplicate responses would choke a slow link.
+const standbyCopyTimeouts = 10
+
 // transferTarget is the saved state of a state transfer, in which a node that is too far behind for raft copies the log
 // from other members. The node copies until its log ends at Position. Index is 0 if no transfer is in progress.
 type transferTarget struct {
@@ -47,6 +51,7 @@ type copier struct {
 	members []NodeID // the nodes to ask in turn; this node's own id means reading the local log
 	sourceRotation
 	requestTick    uint64   // tick of the last request
+	awaitsResponse bool     // no member has responded since
 	receivedUpTo   uint64   // entries up to this index were received
 	queuedResponse *Message // a response that waits until the disk is idle
 	diskStep       *Repair  // the write of entries that is in progress, or nil
@@ -96,13 +101,10 @@ func (t *sourceRotation) failOver(members []NodeID) (exhausted bool) {
 // exhausted reports whether each member has failed twice since the last progress.
 func (t *sourceRotation) exhausted(members []NodeID) bool { return t.failures >= 2*len(members) }
 
-// needsStateTransfer reports whether this node must copy records from other members before it can use a raft snapshot.
-// A snapshot contains no records. It only names a log position, so the node needs the records before that position.
-func (c *Core) needsStateTransfer(snap *snapshot, senderTerm uint64) bool {
-	noEarlierRecords := snap.firstOffset == snap.Offset
-	stale := senderTerm < c.term || snap.Index <= c.appliedIndex // raft will ignore the snapshot
-	if noEarlierRecords || stale {
-		return false
+// replacesLog reports whether a raft snapshot shows that this node is too far behind to continue with its log.
+func (c *Core) replacesLog(snap *snapshot, senderTerm uint64) bool {
+	if stale := senderTerm < c.term || snap.Index <= c.appliedIndex; stale {
+		return false // raft will ignore the snapshot
 	}
 	own, err := c.tail.positionAfter(snap.Index)
 	return err != nil || own.Term != snap.Term // a log that has the snapshot's last entry needs no copy
@@ -181,7 +183,7 @@ func (c *Core) dropCopier() {
 // segment. The members take turns as the source, and this node can be one of them.
 func (c *Core) requestCopy() {
 	copier := c.copier
-	copier.requestTick = c.ticks
+	copier.requestTick, copier.awaitsResponse = c.ticks, true
 	if to := copier.nextSource(copier.members); to != c.cfg.Self {
 		c.post(&Message{
 			Kind: KindStateTransfer, To: to,
@@ -199,7 +201,11 @@ func (c *Core) requestCopy() {
 // or to repair a segment. If a request has timed out, it asks the next member.
 func (c *Core) tickCopy() {
 	copier := c.copier
-	if !copier.waitsForDisk() && c.ticks-copier.requestTick >= uint64(c.cfg.ElectionTicks) {
+	timeoutTicks := uint64(c.cfg.ElectionTicks)
+	if copier.awaitsResponse && c.isStandby() {
+		timeoutTicks *= standbyCopyTimeouts
+	}
+	if !copier.waitsForDisk() && c.ticks-copier.requestTick >= timeoutTicks {
 		// A deliberate bug, only in test builds: pretend that the copy is complete.
 		if planted.Bug("unfinished state transfer") {
 			copier.queuedResponse = &Message{Stored: &storage.Stored{ThroughIndex: copier.end.Index}}
@@ -262,7 +268,7 @@ func (c *Core) receiveCopy(m *Message) {
 	// Accept usable entries from any member. Pass on an unusable response only if it is from the member that was asked
 	// last, because it makes writeReceived ask the next member.
 	if c.isUsable(m) || m.From == copier.nextSource(copier.members) {
-		copier.queuedResponse = m
+		copier.queuedResponse, copier.awaitsResponse = m, false
 		c.writeReceived()
 	}
 }
@@ -276,6 +282,10 @@ func (c *Core) isUsable(m *Message) bool {
 	}
 	if c.state.inStateTransfer() {
 		return c.acceptsTransferSource(m)
+	}
+	// A repair must not make a standby's log incomplete, by removing records because of entries that it does not have.
+	if c.isStandby() && max(m.Source.CleanedAsOf, m.Source.TieredUpTo) > c.appliedIndex {
+		return false
 	}
 	// This is a repair. Both nodes must know the same limit for removing tombstones, or deleted keys could reappear.
 	return c.watermarks.MayRepairFrom(c.cleaningLimits(), m.Source)

@@ -20,6 +20,8 @@ const (
 	RoleFollower  Role = "follower"
 	RoleCandidate Role = "candidate"
 	RoleLeader    Role = "leader"
+	// RoleStandby: the node gets the log, but does not vote. See docs/internals/standby.md.
+	RoleStandby Role = "standby"
 	// RoleRemoved: the node was removed from the membership.
 	RoleRemoved Role = "removed"
 )
@@ -64,6 +66,20 @@ type Status struct {
 	FailedRepairs uint64
 	// Replicas describes the other members as the leader sees them. It is nil if this node is not the leader.
 	Replicas []Replica
+	// Standbys are the nodes that are listed as standbys, except those that still vote during a switch of sites.
+	Standbys []NodeID
+	// LeaderSilentTicks is the number of ticks since a leader last sent a message to this node, or since its start.
+	LeaderSilentTicks uint64
+	// Complete describes the log if a new cluster could be formed from it, even after a power failure. Otherwise it is
+	// zero.
+	Complete CompleteLog
+	// Promotable reports that the node is a standby, or a node of either site during a switch.
+	Promotable bool
+	// LastTerm is the term of the last entry.
+	LastTerm uint64
+	// ShorterRetention reports that this node is a standby whose default retention would delete records that the
+	// voters keep.
+	ShorterRetention bool
 }
 
 // Replica describes a node as the leader sees it.
@@ -80,6 +96,8 @@ type Replica struct {
 	// These are the offsets that the node reported last: its first record, the end that its readers
 	// see, and the end of its log.
 	FirstOffset, CommitOffset, EndOffset uint64
+	// Standby is nil unless the node is a standby.
+	Standby *StandbyReplica
 }
 
 // BasicStatus is the part of a node's [Status] that is logged when it changes.
@@ -95,6 +113,8 @@ type BasicStatus struct {
 func (c *Core) BasicStatus() BasicStatus {
 	s := BasicStatus{Self: c.state.self, Role: RoleWaiting, Leader: c.leader}
 	switch {
+	case c.isStandby():
+		s.Role = RoleStandby
 	case c.lostCommitted, c.state.inStateTransfer():
 		s.Role = RoleJoining
 	case c.singleServer != nil:
@@ -116,6 +136,9 @@ func (c *Core) BasicStatus() BasicStatus {
 	switch {
 	case c.role == raft.StateLeader:
 		s.Role = RoleLeader
+	case s.Role == RoleStandby:
+	case c.state.nodeList.isLeaving(c.cfg.Self) && c.state.nodeList.isStandby(c.cfg.Self):
+		s.Role = RoleRemoved // it has never been a voter, but is not about to become one either
 	case c.state.phase == phaseJoining, slices.Contains(conf.GetLearners(), uint64(c.state.self)):
 		s.Role = RoleJoining
 	case !slices.Contains(voters, uint64(c.state.self)):
@@ -154,6 +177,14 @@ func (c *Core) Status() Status {
 		Damage:    c.Damage(), Repaired: c.repairs.repaired, FailedRepairs: c.repairs.failed,
 		DiskFull: c.retention.FreeSpace == SpaceForNone || c.leads() && !c.quorumHasSpace(SpaceForReserved),
 	}
+	s.Standbys = c.standbys()
+	s.LeaderSilentTicks = c.ticks - c.leaderHeardTick
+	s.Complete = c.durablyCompleteLog()
+	s.LastTerm = c.tail.last.Term
+	s.Promotable = c.state.mayBePromoted()
+	if s.Promotable && c.catalog.Reader().FullyLoaded() {
+		s.ShorterRetention = c.cfg.retentionLimits().defaults().DeletesMoreThan(c.catalog.DefaultRetention())
+	}
 	s.Refusal = c.RefusalOfRecords()
 	if c.leads() && c.otherIsFixedLeader() {
 		s.Refusal = ErrNotLeader
@@ -179,7 +210,7 @@ func (c *Core) Status() Status {
 	s.Quorum = c.quorum()
 	// Adding or removing a node changes both raft's membership and the list of node addresses. It is finished when both
 	// changes are applied and saved.
-	membersChange := c.confChangePending() || len(s.Outgoing) > 0
+	membersChange := c.confChangePending() || len(s.Outgoing) > 0 || c.switchingSites()
 	listChanges := c.membership.nodeListIndex > c.visibleIndex || len(c.state.nodeList.leaving) > 0
 	s.MembershipChanging = membersChange || listChanges || c.membership.savesInFlight > 0
 	s.Alone = len(c.state.nodeList.nodes) == 1 && c.onlyMember()
@@ -209,5 +240,8 @@ func (c *Core) replica(p PeerID, match uint64) Replica {
 	}
 	r.Lag, r.LagKnown = c.lag(match)
 	r.InSync = c.caughtUp(p, match)
+	if c.actsAsStandby(p) {
+		r.Standby = c.standbyReplica(p, match)
+	}
 	return r
 }

@@ -55,23 +55,27 @@ func (c *Core) AdvanceLoad(now time.Time) { c.catalog.AdvanceRatePeriod(now) }
 // begins at the newest checkpoint, which is a snapshot of the catalog in the log. Without a usable one, it begins after
 // the last cleaned segment, from where on no entry is missing.
 func (c *Core) startCatalog() error {
-	from, last := c.log.CleanedEnd(), c.log.LastPosition()
-	stateFile := c.log.State()
 	// Also remember whether the state file says that other nodes may have entries of this log.
-	c.saved.replicated = stateFile.Replicated
+	c.saved.replicated = c.log.State().Replicated
 	if c.state.inStateTransfer() {
 		// The node is still copying the log from other members, so there is nothing to replay yet.
 		c.resetCatalog(c.state.copyTarget.Position)
 		return nil
 	}
-	checkpointIndex := stateFile.KeepFromIndex
-	if from.Index+1 < checkpointIndex && checkpointIndex <= last.Index+1 {
-		if beforeCheckpoint, err := c.log.PositionAfter(checkpointIndex - 1); err == nil {
-			from = beforeCheckpoint
+	c.resetCatalog(replayStart(c.log))
+	return c.loadCatalog(math.MaxInt)
+}
+
+// replayStart returns the position after which the entries of a log must be replayed to rebuild its catalog.
+func replayStart(log *storage.Log) storage.Position {
+	from := log.CleanedEnd()
+	checkpointIndex := log.State().KeepFromIndex
+	if from.Index+1 < checkpointIndex && checkpointIndex <= log.LastPosition().Index+1 {
+		if beforeCheckpoint, err := log.PositionAfter(checkpointIndex - 1); err == nil {
+			return beforeCheckpoint
 		}
 	}
-	c.resetCatalog(from)
-	return c.loadCatalog(math.MaxInt)
+	return from
 }
 
 // resetCatalog empties the catalog (topics, producers and transactions), so that it is rebuilt from the entries after
@@ -100,7 +104,7 @@ func (c *Core) loadCatalog(maxReads int) error {
 		committed = written // on a single server, every entry in the log is committed
 	}
 	for ; maxReads > 0 && c.readOnlyErr == nil && c.catalog.NextIndex() <= written; maxReads-- {
-		err := c.replayChunk(written)
+		err := replayChunk(c.log, c.catalog, written)
 		switch damage := storage.DamageIn(err); {
 		case damage != nil && (c.isSingleServer() || c.onlyMember()): // there is no other node to repair it from
 			c.skipDamage()
@@ -122,10 +126,10 @@ func (c *Core) loadCatalog(maxReads int) error {
 }
 
 // replayChunk reads about loadBytes of entries that the catalog has not seen yet, up to lastIndex, and adds them to it.
-func (c *Core) replayChunk(lastIndex uint64) error {
-	entries, lease, err := c.log.ReadEntries(nil, c.catalog.NextIndex(), lastIndex, loadBytes)
+func replayChunk(log *storage.Log, topics *catalog.Catalog, lastIndex uint64) error {
+	entries, lease, err := log.ReadEntries(nil, topics.NextIndex(), lastIndex, loadBytes)
 	for i := 0; i < len(entries) && err == nil; i++ {
-		err = c.catalog.Add(&entries[i], entries[i].Offset)
+		err = topics.Add(&entries[i], entries[i].Offset)
 	}
 	lease.Release()
 	return err

@@ -18,11 +18,10 @@ type leaderTransfer struct {
 	sampledIndex, sampleTick uint64
 }
 
-// successor returns the best node to transfer the leadership to: the in-sync follower with the most entries, or 0 if no
-// follower is in sync.
-func (c *Core) successor() (best PeerID) {
+// successorAmong returns the best of the in-sync voters to transfer the leadership to: the follower with the most
+// entries, or 0 if there is no follower among them.
+func (c *Core) successorAmong(inSync []PeerID) (best PeerID) {
 	most := uint64(0)
-	inSync := c.inSync()
 	c.rawNode.WithProgress(func(id uint64, _ raft.ProgressType, pr tracker.Progress) {
 		if p := PeerID(id); p != c.state.self && slices.Contains(inSync, p) && pr.Match > most {
 			best, most = p, pr.Match
@@ -44,7 +43,7 @@ func (c *Core) Transfer(n NodeID) (NodeID, error) {
 	}
 	to := PeerID(0)
 	if n == 0 {
-		to = c.successor()
+		to = c.successorAmong(c.inSync())
 	}
 	for _, id := range c.conf().GetVoters() {
 		if p := PeerID(id); p.Node() == n {
@@ -123,7 +122,7 @@ func (c *Core) transferIfStalled() {
 	if c.hasFixedLeader() || !diskLags && !cannotStart {
 		return
 	}
-	if to := c.successor(); to != 0 {
+	if to := c.successorAmong(c.inSync()); to != 0 {
 		c.startLeaderTransfer(to)
 	}
 }

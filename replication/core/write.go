@@ -27,6 +27,7 @@ type Write struct {
 	syncsLog        bool            // the write syncs the log, regardless of the sync policy
 	watermarks      watermark.State // the cleaning progress that the state records
 	level           catalog.Level   // the format level that the state records
+	commit          uint64          // the commit index that the state records
 
 	onSingleServer bool          // the node leads without raft: see MayFail
 	responses      []*pb.Message // raft's responses, which the core delivers when the write is durable

@@ -120,8 +120,14 @@ func (u *Uploader) bucketState() catalog.BucketState { return u.opts.Node.Catalo
 // conflict or a wrong bucket, it confirms that this node is still the leader, because a legitimate successor's claims
 // would look the same.
 func (u *Uploader) listClaims(ctx context.Context, leader leaderIdentity) (claimListing, error) {
+	if err := u.checkNotReplaced(ctx, leader.cluster); err != nil {
+		if errors.Is(err, ErrConflict) {
+			u.suspend(leader.term)
+		}
+		return claimListing{}, err
+	}
 	before := u.bucketState()
-	claims, err := repository.ListClaims(ctx, u.opts.Bucket, leader.cluster)
+	claims, err := repository.ListClaims(ctx, u.bucket(), leader.cluster)
 	if err != nil {
 		return claimListing{}, err
 	}
@@ -173,7 +179,7 @@ func (u *Uploader) checkBucketOwnership(ctx context.Context, leader leaderIdenti
 // listing all claims. It detects a wrong bucket and a takeover by a copy of the cluster, but not a copy that has only
 // added its claim next to ours.
 func (u *Uploader) checkBucketStillClaimed(ctx context.Context, leader leaderIdentity) error {
-	found, err := repository.Exists(ctx, u.opts.Bucket, u.bucketState().Current.Key(leader.cluster))
+	found, err := repository.Exists(ctx, u.bucket(), u.bucketState().Current.Key(leader.cluster))
 	if found || err != nil {
 		return err
 	}
@@ -231,7 +237,7 @@ func (u *Uploader) writeClaim(
 	if err != nil {
 		return claim, err
 	}
-	return claim, repository.WriteClaim(ctx, u.opts.Bucket, leader.cluster, claim)
+	return claim, repository.WriteClaim(ctx, u.bucket(), leader.cluster, claim)
 }
 
 // replaceWritersClaim returns a copy of claims that ends with newest, and has no other claim of the same writer.

@@ -28,11 +28,11 @@ func (u *Uploader) reconcileObjects(ctx context.Context, p progress) error {
 		return nil
 	}
 	// Only objects that were uploaded before the backup's restore window may be deleted.
-	listed, oldEnough, err := repository.ListTieredBefore(ctx, u.opts.Bucket, p.window.earliestTime)
+	listed, oldEnough, err := repository.ListTieredBefore(ctx, u.bucket(), p.window.earliestTime)
 	if err != nil {
 		return err
 	}
-	tiering.damagedKeys, err = repository.ListDamageMarkers(ctx, u.opts.Bucket)
+	tiering.damagedKeys, err = repository.ListDamageMarkers(ctx, u.bucket())
 	if err != nil {
 		return err
 	}
@@ -100,7 +100,7 @@ func (u *Uploader) deleteObjects(
 	if err := u.checkBucketOwnership(ctx, leader); err != nil {
 		return err
 	}
-	if err := repository.DeleteTiered(ctx, u.opts.Bucket, ids); err != nil {
+	if err := repository.DeleteTiered(ctx, u.bucket(), ids); err != nil {
 		return err
 	}
 	for _, id := range ids {
@@ -123,7 +123,7 @@ func (u *Uploader) findAbsent(listed repository.TieredSizes) error {
 	for _, objects := range all {
 		for _, o := range objects {
 			err := cmp.Or(listed.Check(&o.Tiered), tiering.damagedKeys.Check(o.Key()))
-			if err != nil && len(u.opts.FormerBuckets) > 0 {
+			if err != nil && len(u.buckets().FormerBuckets) > 0 {
 				tiering.toCopy = append(tiering.toCopy, o)
 			} else if err != nil {
 				u.noteMissing(&o, err)
@@ -137,7 +137,7 @@ func (u *Uploader) findAbsent(listed repository.TieredSizes) error {
 // objects that have expired since. Those that are not listed in the new bucket are queued to be copied from a former
 // one. oldestBackupEnd is the entry index at which the oldest base backup ends.
 func (u *Uploader) findAbsentForRestores(listed repository.TieredSizes, oldestBackupEnd uint64) {
-	if len(u.opts.FormerBuckets) == 0 {
+	if len(u.buckets().FormerBuckets) == 0 {
 		return
 	}
 	if oldestBackupEnd == 0 {
@@ -177,7 +177,7 @@ func (u *Uploader) missingHasChanged(ctx context.Context) bool {
 		return true
 	}
 	// An error can be ignored, because a later call checks again.
-	found, _ := repository.Exists(ctx, repository.WithFallbacks(u.opts.Buckets()...), first.Key())
+	found, _ := repository.Exists(ctx, repository.WithFallbacks(u.buckets().Buckets()...), first.Key())
 	// A damaged object has existed all along, so finding it is no change.
 	return found && errors.Is(first.err, repository.ErrMissing)
 }
@@ -190,7 +190,7 @@ func (u *Uploader) noteMissing(o *catalog.Object, err error) {
 	}
 	err = fmt.Errorf("%s: %w", u.opts.Node.Catalog().Objects().Describe(o), err)
 	if len(u.tierer.missing) == 0 {
-		u.opts.Logger.Error("tiered records are missing from the bucket", "bucket", u.opts.Bucket.String(), "err", err)
+		u.opts.Logger.Error("tiered records are missing from the bucket", "bucket", u.bucket().String(), "err", err)
 	}
 	u.tierer.missing = append(u.tierer.missing, missingObject{*o, err})
 }
@@ -234,13 +234,13 @@ func (u *Uploader) copyFromFormerBuckets(ctx context.Context) (bool, error) {
 // restore.
 func (u *Uploader) copyObject(ctx context.Context, o *repository.Tiered) error {
 	pace := func(bytes int) { u.opts.Tier.Pace(ctx, bytes) }
-	former := repository.WithFallbacks(u.opts.FormerBuckets...)
-	if err := repository.CopyTiered(ctx, former, u.opts.Bucket, o, u.transferOptions(1, pace)); err != nil {
+	former := repository.WithFallbacks(u.buckets().FormerBuckets...)
+	if err := repository.CopyTiered(ctx, former, u.bucket(), o, u.transferOptions(1, pace)); err != nil {
 		return err
 	}
 	if u.tierer.damagedKeys[o.Key()] {
 		// The copy has replaced a damaged object, whose size is counted already. Clear the object's damage marker.
-		return repository.SetDamageMarker(ctx, u.opts.Bucket, o.Key(), false)
+		return repository.SetDamageMarker(ctx, u.bucket(), o.Key(), false)
 	}
 	u.storedBytes.Add(o.Size)
 	return nil

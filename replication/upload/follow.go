@@ -53,7 +53,10 @@ func (u *Uploader) checkBucketAsFollower(ctx context.Context) {
 // findClaim lets a follower check that it uses the same bucket as the leader. It reports whether its bucket has the two
 // objects that the leader has named in the log: the leader's claim (ownership marker), and the newest tiered object.
 func (u *Uploader) findClaim(ctx context.Context, state catalog.BucketState) (bool, error) {
-	found, err := repository.Exists(ctx, u.opts.Bucket, state.Current.Key(u.cluster()))
+	if err := u.checkNotReplaced(ctx, u.cluster()); err != nil {
+		return false, err
+	}
+	found, err := repository.Exists(ctx, u.bucket(), state.Current.Key(u.cluster()))
 	switch {
 	case err != nil:
 		return false, err
@@ -67,7 +70,7 @@ func (u *Uploader) findClaim(ctx context.Context, state catalog.BucketState) (bo
 	}
 	// A missing object is no error, because it may have expired since. If the leader still needs this node to confirm
 	// the object, the leader reports the problem.
-	return repository.Exists(ctx, u.opts.Bucket, state.NewestObject.Key())
+	return repository.Exists(ctx, u.bucket(), state.NewestObject.Key())
 }
 
 // isCurrentClaim catches up with the leader, and then reports whether claim is still the cluster's current ownership

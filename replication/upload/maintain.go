@@ -209,11 +209,11 @@ func (u *Uploader) writeBaseIfDue(ctx context.Context, now time.Time, listingInt
 // listBucket lists the whole bucket into u.maintainer.listing, and verifies that the backup there belongs to this log.
 // It requests a new base backup if objects have been lost, and returns the keys that the scrub has marked as damaged.
 func (u *Uploader) listBucket(ctx context.Context, p progress) (repository.DamageMarkers, error) {
-	listing, err := repository.List(ctx, u.opts.Bucket, repository.Transfer{Parallel: u.parallelism(u.opts.Parallel)})
+	listing, err := repository.List(ctx, u.bucket(), repository.Transfer{Parallel: u.parallelism(u.opts.Parallel)})
 	if err != nil {
 		return nil, err
 	}
-	markers, err := repository.ListDamageMarkers(ctx, u.opts.Bucket)
+	markers, err := repository.ListDamageMarkers(ctx, u.bucket())
 	if err != nil {
 		return nil, err
 	}
@@ -247,14 +247,14 @@ func (u *Uploader) listBucket(ctx context.Context, p progress) (repository.Damag
 	lostObjects := planErr != nil || end.Index < p.restorableEnd.Index
 	if lostObjects && !p.backupHasGap() {
 		u.opts.Logger.Error("the bucket has lost objects, so it needs a new base backup",
-			"bucket", u.opts.Bucket.String(), "err", errors.Join(listing.Problems()...))
+			"bucket", u.bucket().String(), "err", errors.Join(listing.Problems()...))
 		u.updateInTerm(p.term, (*progress).beginGap)
 	}
 	u.maintainer.listing = listing
 	u.maintainer.listedAt = u.opts.Now()
 	// Rewrite the head object, which records how far the backup reaches, if it is lost or damaged.
 	if !listing.HasHead() {
-		return markers, repository.WriteHead(ctx, u.opts.Bucket, p.cluster, p.restorableEnd)
+		return markers, repository.WriteHead(ctx, u.bucket(), p.cluster, p.restorableEnd)
 	}
 	return markers, nil
 }
@@ -370,7 +370,7 @@ func (u *Uploader) writeBaseBackup(ctx context.Context, p progress, mode baseBac
 	m.appendedBytes = appended
 	u.storedBytes.Add(sent)
 	if sent > 0 || mode == evenIfUnchanged {
-		u.opts.Logger.Info("uploaded a base backup", "bucket", u.opts.Bucket.String(), "name", base.Name,
+		u.opts.Logger.Info("uploaded a base backup", "bucket", u.bucket().String(), "name", base.Name,
 			"end_offset", base.End.Offset, "bytes", base.Size(), "new_bytes", sent)
 	}
 	// If the backup was missing entries before the snapshot, a restore can now start after that gap.

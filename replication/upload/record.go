@@ -89,7 +89,7 @@ func (u *Uploader) askFollowersToConfirm(ctx context.Context, newest repository.
 	if len(earlier) > maxOldClaims {
 		// Delete the outdated claims, except the last one, which concurrent checks may still look for.
 		// An error is harmless, because the next renewal tries again.
-		_ = repository.DeleteClaims(ctx, u.opts.Bucket, tiering.cluster, earlier[:len(earlier)-1])
+		_ = repository.DeleteClaims(ctx, u.bucket(), tiering.cluster, earlier[:len(earlier)-1])
 	}
 	return err
 }
@@ -125,7 +125,7 @@ func (u *Uploader) checkPendingObjects(ctx context.Context) error {
 	}
 	err := errors.Join(u.runParallel(len(tiering.pending.objects), func(i int) error {
 		key := tiering.pending.objects[i].Key()
-		found, err := repository.Exists(ctx, u.opts.Bucket, key)
+		found, err := repository.Exists(ctx, u.bucket(), key)
 		if err == nil && !found {
 			return fmt.Errorf("%w after its upload: %s", repository.ErrMissing, key)
 		}

@@ -47,7 +47,7 @@ func (u *Uploader) examineBucket(ctx context.Context) (*bucketFindings, error) {
 		return nil, core.ErrNotLeader // the node has not saved its state or loaded its catalog yet
 	}
 	findings.state = u.bucketState()
-	err := repository.CheckOwner(ctx, u.opts.Bucket, findings.cluster)
+	err := repository.CheckOwner(ctx, u.bucket(), findings.cluster)
 	if err != nil {
 		return nil, err
 	}
@@ -113,6 +113,10 @@ func (u *Uploader) acquireBucket(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	const confirmedByOperator = false
+	if err := u.markReplacedCluster(ctx, confirmedByOperator); err != nil {
+		return err
+	}
 	// A conflict that the log has recorded earlier lasts until an operator resolves it.
 	earlierConflict := conflictErrors[findings.state.Conflict]
 	if planted.Bug("conflict forgotten") { // a deliberate bug, only in test builds
@@ -153,7 +157,7 @@ func (u *Uploader) checkNewBucket(ctx context.Context, findings *bucketFindings)
 		}
 		return err
 	}
-	for _, former := range u.opts.FormerBuckets { // the operator moves the cluster to a new prefix
+	for _, former := range u.buckets().FormerBuckets { // the operator moves the cluster to a new prefix
 		found, err := repository.Exists(ctx, former, findings.state.Current.Key(findings.cluster))
 		if found || err != nil {
 			return err
@@ -171,7 +175,7 @@ func (u *Uploader) findLost(ctx context.Context) (lost catalog.Objects, all int,
 	}
 	lost = slices.Concat(live...)
 	all = len(lost)
-	for _, b := range u.opts.Buckets() {
+	for _, b := range u.buckets().Buckets() {
 		if len(lost) == 0 {
 			break
 		}
@@ -187,7 +191,7 @@ func (u *Uploader) findLost(ctx context.Context) (lost catalog.Objects, all int,
 // takeOver makes this leader the writer of the bucket: it replaces earlier claims (ownership markers) with its own, and
 // sets the log position at which the upload continues.
 func (u *Uploader) takeOver(ctx context.Context, findings *bucketFindings) error {
-	if err := repository.Acquire(ctx, u.opts.Bucket, findings.cluster); err != nil {
+	if err := repository.Acquire(ctx, u.bucket(), findings.cluster); err != nil {
 		return err
 	}
 	pruneAnnouncedClaims(&findings.state, findings.claims)
@@ -199,7 +203,7 @@ func (u *Uploader) takeOver(ctx context.Context, findings *bucketFindings) error
 	// Delete our earlier claims. If a clone of this cluster starts later, it finds its claim gone, and knows that it
 	// must not upload. Ignore the error, because a bucket that refuses deletions must still get the backup. The clone
 	// then notices our new claim instead, and that the uploaded log differs from its own.
-	_ = repository.DeleteClaims(ctx, u.opts.Bucket, findings.cluster, earlier)
+	_ = repository.DeleteClaims(ctx, u.bucket(), findings.cluster, earlier)
 	next, err := u.resumePosition(findings)
 	if err != nil {
 		return err
@@ -268,7 +272,11 @@ func (u *Uploader) Claim(ctx context.Context, acceptLoss bool) error {
 			return err
 		}
 	}
-	if err := repository.DeleteClaims(ctx, u.opts.Bucket, findings.cluster, findings.claims.foreign); err != nil {
+	const confirmedByOperator = true
+	if err := u.markReplacedCluster(ctx, confirmedByOperator); err != nil {
+		return err
+	}
+	if err := repository.DeleteClaims(ctx, u.bucket(), findings.cluster, findings.claims.foreign); err != nil {
 		return err
 	}
 	if err := u.takeOver(ctx, findings); err != nil {
@@ -296,7 +304,7 @@ func (u *Uploader) checkNothingLost(ctx context.Context) error {
 func (u *Uploader) findBackupEnd(
 	ctx context.Context, leader leaderIdentity,
 ) (end storage.Position, continues bool, err error) {
-	end, err = repository.FindRestorableEnd(ctx, u.opts.Bucket, leader.cluster)
+	end, err = repository.FindRestorableEnd(ctx, u.bucket(), leader.cluster)
 	if err != nil {
 		return end, false, err
 	}
@@ -355,7 +363,7 @@ func outlastsItsTerm(p storage.Position, state catalog.BucketState) bool {
 func (u *Uploader) findEndByListing(
 	ctx context.Context, term uint64,
 ) (end storage.Position, continues bool, err error) {
-	listing, err := repository.List(ctx, u.opts.Bucket, repository.Transfer{Parallel: u.parallelism(u.opts.Parallel)})
+	listing, err := repository.List(ctx, u.bucket(), repository.Transfer{Parallel: u.parallelism(u.opts.Parallel)})
 	if err != nil {
 		return end, false, err
 	}

@@ -121,7 +121,7 @@ func scrubDueBetween(key string, from, to time.Time, period time.Duration) bool 
 // scrubObject downloads an object and verifies its checksum. If the object is damaged, it writes a marker to the bucket
 // that says so. If it is intact, it deletes any such marker.
 func (u *Uploader) scrubObject(ctx context.Context, leader leaderIdentity, o bucket.Object) error {
-	damaged, err := repository.IsDamaged(ctx, u.opts.Bucket, o, repository.Transfer{Progress: func(bytes int) {
+	damaged, err := repository.IsDamaged(ctx, u.bucket(), o, repository.Transfer{Progress: func(bytes int) {
 		u.scrubbedBytes.Add(int64(bytes))
 		u.opts.Pace(ctx, bytes)
 	}})
@@ -134,9 +134,9 @@ func (u *Uploader) scrubObject(ctx context.Context, leader leaderIdentity, o buc
 	}
 	if damaged {
 		u.opts.Logger.Error("the scrub has found a damaged object in the bucket",
-			"bucket", u.opts.Bucket.String(), "key", o.Key)
+			"bucket", u.bucket().String(), "key", o.Key)
 	}
-	if err := repository.SetDamageMarker(ctx, u.opts.Bucket, o.Key, damaged); err != nil {
+	if err := repository.SetDamageMarker(ctx, u.bucket(), o.Key, damaged); err != nil {
 		return err
 	}
 	u.scrubber.markersChanged = true

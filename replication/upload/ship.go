@@ -154,7 +154,7 @@ func (u *Uploader) ship(ctx context.Context, flush bool) error {
 	if err := u.checkBucketStillClaimed(ctx, p.leaderIdentity); err != nil {
 		return err
 	}
-	if err := repository.WriteHead(ctx, u.opts.Bucket, p.cluster, p.restorableEnd); err != nil {
+	if err := repository.WriteHead(ctx, u.bucket(), p.cluster, p.restorableEnd); err != nil {
 		return err
 	}
 	s.headPosition = p.restorableEnd
@@ -197,7 +197,7 @@ func (u *Uploader) checkLastArchivedSegment(ctx context.Context) error {
 	if s.lastSegmentKey == "" {
 		return nil
 	}
-	found, err := repository.Exists(ctx, u.opts.Bucket, s.lastSegmentKey)
+	found, err := repository.Exists(ctx, u.bucket(), s.lastSegmentKey)
 	if err == nil && !found {
 		s.lastSegmentKey = ""
 		u.updateProgress(func(p *progress) { p.listingRequests++ })
@@ -230,7 +230,7 @@ func (u *Uploader) skipCleaned(ctx context.Context) error {
 		return err
 	}
 	u.opts.Logger.Warn("the log was cleaned before it was uploaded, so the bucket needs a new base backup",
-		"bucket", u.opts.Bucket.String(), "from_offset", p.uploadedEnd.Offset, "to_offset", next.Offset)
+		"bucket", u.bucket().String(), "from_offset", p.uploadedEnd.Offset, "to_offset", next.Offset)
 	u.updateProgress(func(p *progress) {
 		p.uploadedEnd = next
 		p.beginGap()
@@ -274,7 +274,7 @@ func (u *Uploader) shipRound(ctx context.Context, endIndex uint64, maxSegments i
 		uploads = append(uploads, repository.Upload{ArchivedSegment: segment, Entries: entries})
 		after = entries.EndLogPos.Index
 	}
-	stored, err := repository.WriteArchivedSegments(ctx, u.opts.Bucket, uploads, u.transferOptions(maxSegments, pace))
+	stored, err := repository.WriteArchivedSegments(ctx, u.bucket(), uploads, u.transferOptions(maxSegments, pace))
 	// A deliberate bug, only in test builds.
 	if planted.Bug("failed archived segment counts") {
 		stored = len(uploads)

@@ -351,7 +351,7 @@ func (u *Uploader) uploadObject(ctx context.Context, id repository.TieredID, b *
 		BlockBytes: u.opts.Tier.BlockBytes,
 	}
 	unthrottled := func(int) {} // batchesToTier limits the rate
-	tiered, err := repository.WriteTiered(ctx, u.opts.Bucket, source, u.transferOptions(1, unthrottled))
+	tiered, err := repository.WriteTiered(ctx, u.bucket(), source, u.transferOptions(1, unthrottled))
 	if errors.Is(err, repository.ErrNoBatch) { // all are aborted
 		b.bytes = 0
 		b.waitingSince = u.opts.Now()
@@ -372,7 +372,7 @@ func (u *Uploader) uploadObject(ctx context.Context, id repository.TieredID, b *
 		// An object is only sent once its description is complete, and may then have been stored despite the error. If
 		// this deletion fails too, garbage collection removes it.
 		if o.Valid() {
-			_ = repository.DeleteTiered(ctx, u.opts.Bucket, []repository.TieredID{id})
+			_ = repository.DeleteTiered(ctx, u.bucket(), []repository.TieredID{id})
 		}
 		return nil, err
 	}

@@ -124,9 +124,11 @@ type Options struct {
 	ArchivedSegmentBytes int
 	// Pace, if set, is called with the number of bytes sent, and may block until ctx ends to limit the rate. Uploads
 	// of new log entries skip it when the backup is behind schedule.
-	Pace   func(ctx context.Context, bytes int)
-	Tier   TierOptions
-	Logger *slog.Logger
+	Pace func(ctx context.Context, bytes int)
+	// Replaced, if set, is called whenever the bucket shows that a promoted standby has replaced this cluster.
+	Replaced func(catalog.Promotion)
+	Tier     TierOptions
+	Logger   *slog.Logger
 }
 
 // Uploader backs up a node's log to a bucket and tiers its records, while the node is the leader. Its methods may be
@@ -496,8 +498,8 @@ func (u *Uploader) recordResult(ctx context.Context, work int, err error) {
 	startedFailing := err != nil && earlier == nil
 	switch {
 	case startedFailing, needsOperator && err.Error() != earlier.Error():
-		u.opts.Logger.Warn("cannot "+what+" the bucket", "bucket", u.opts.Bucket.String(), "err", err)
+		u.opts.Logger.Warn("cannot "+what+" the bucket", "bucket", u.bucket().String(), "err", err)
 	case err == nil && earlier != nil:
-		u.opts.Logger.Info("can "+what+" the bucket again", "bucket", u.opts.Bucket.String())
+		u.opts.Logger.Info("can "+what+" the bucket again", "bucket", u.bucket().String())
 	}
 }

@@ -143,6 +143,11 @@ func IsAcquired(ctx context.Context, b bucket.Bucket) (bool, error) {
 	return len(reservingClusters(heads)) > 0, err
 }
 
+// IsAcquiredBy reports whether the cluster c has reserved the repository with [Acquire].
+func IsAcquiredBy(ctx context.Context, b bucket.Bucket, c Cluster) (bool, error) {
+	return Exists(ctx, b, headKey(c))
+}
+
 // CheckAccess verifies that the bucket is usable by writing, reading and deleting a temporary object.
 func CheckAccess(ctx context.Context, b bucket.Bucket) error {
 	text := rand.Text()

@@ -26,7 +26,7 @@ func TestQuestionNamesTheCluster(t *testing.T) {
 	for _, command := range []string{
 		"topic delete orders", "topic trim orders --before end", "group delete g", "transaction abort id",
 	} {
-		require.Regexp(t, cluster+"(?s:.*)nothing was deleted",
+		require.Regexp(t, cluster+"(?s:.*)nothing was changed",
 			sh.run(1, fmt.Sprintf("echo n | script -qec 'zue-client %s' /dev/null", command)))
 	}
 	require.Regexp(t, cluster+"(?s:.*)deleted topic orders",

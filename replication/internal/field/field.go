@@ -108,3 +108,11 @@ func (r *Reader) UvarintUpTo(limit uint64) uint64 {
 	r.rest = r.rest[n:]
 	return v
 }
+
+// AppendBool appends v as one byte, which is 0 or 1.
+func AppendBool(b []byte, v bool) []byte {
+	if v {
+		return append(b, 1)
+	}
+	return append(b, 0)
+}

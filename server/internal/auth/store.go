@@ -202,7 +202,8 @@ func (s *Store) mayHaveUsers() bool { return s.authRequired.Load() || s.keys.any
 // joining reports whether the node may still be joining its cluster, so that its log may be incomplete.
 func (s *Store) joining(ctx context.Context) bool {
 	st, err := s.node.Status(ctx)
-	return err != nil || st.Role == core.RoleWaiting || st.Role == core.RoleJoining
+	// A standby never becomes a voter, so its role does not show whether it has ever caught up.
+	return err != nil || st.Role == core.RoleWaiting || st.Role == core.RoleJoining || st.Role == core.RoleStandby
 }
 
 // load reads the newest user table from the log, and caches it. If there are users, it makes authentication mandatory,

@@ -68,6 +68,23 @@ func (c *Caller) Audited(kind ChangeKind, events []Event, change func() error) e
 	return c.recordChange(kind, events, change)
 }
 
+// AuditLater is for a change that replaces this broker, as a promotion does. It returns a function that logs the change
+// and its outcome, and writes the audit record, with the next broker.
+func (c *Caller) AuditLater(event string, attrs ...any) func(next *Broker, outcome error) {
+	by, auditing := c.Requester(), c.Auditing()
+	var records []audit.Record
+	if auditing {
+		records = c.requestRecords(Events(event, attrs...))
+	}
+	return func(next *Broker, outcome error) {
+		next.LogChange(by, outcome, event, attrs...)
+		if auditing {
+			setOutcome(&records[0], outcome)
+			next.postponeAudit(records)
+		}
+	}
+}
+
 // CountChange counts a routine change that gets no audit record of its own. It does not wait.
 func (c *Caller) CountChange(event, resource string) {
 	if c.Auditing() {

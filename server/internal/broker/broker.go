@@ -371,6 +371,7 @@ var errorMappings = []errorMapping{
 	{partition.ErrBucket, errcode.BucketUnavailable},
 	{storage.ErrBusy, errcode.Overloaded},
 	{storage.ErrOutdated, errcode.Overloaded},
+	{catalog.ErrDrill, errcode.TopicForbidden},
 	{catalog.ErrUnknownProducer, errcode.UnknownProducer},
 	{catalog.ErrFenced, errcode.ProducerFenced},
 	// This kind makes the client retry. The coordinator has accepted the batch, and will check the retry again.

@@ -57,6 +57,7 @@ type Cluster interface {
 	ReadReplica(rack string) core.NodeID
 	Remove(ctx context.Context, ids []core.NodeID) error
 	Status() (core.Status, error)
+	Switch(ctx context.Context, voters []core.NodeID) error
 	Tick() time.Duration
 	Transfer(ctx context.Context, to core.NodeID) (core.NodeID, error)
 }

@@ -24,6 +24,7 @@ func (b *Broker) handleCluster() {
 	Handle(b, api.Transfer, transfer)
 	Handle(b, api.AddNode, addNode)
 	Handle(b, api.RemoveNodes, removeNodes)
+	Handle(b, api.SwitchSite, switchSite)
 	Handle(b, api.RaiseLevel, raiseLevel)
 	Handle(b, api.ClaimBucket, claimBucket)
 }
@@ -167,13 +168,31 @@ func removeNodes(c *Caller, m api.NodeIDs) (api.None, error) {
 	if err := c.checkMembership(objection); err != nil {
 		return api.None{}, err
 	}
+	ids := nodeIDs(m)
+	events := Events("nodes removed", "nodes", m.Nodes)
+	err := c.changeCluster(events, func(ctx context.Context) error { return c.broker.Cluster.Remove(ctx, ids) })
+	c.broker.LogChange(c.Requester(), err, "nodes removed", "nodes", m.Nodes)
+	return api.None{}, err
+}
+
+func nodeIDs(m api.NodeIDs) []core.NodeID {
 	ids := make([]core.NodeID, len(m.Nodes))
 	for i, n := range m.Nodes {
 		ids[i] = core.NodeID(n)
 	}
-	events := Events("nodes removed", "nodes", m.Nodes)
-	err := c.changeCluster(events, func(ctx context.Context) error { return c.broker.Cluster.Remove(ctx, ids) })
-	c.broker.LogChange(c.Requester(), err, "nodes removed", "nodes", m.Nodes)
+	return ids
+}
+
+// switchSite makes nodes the voters, and all others standbys, unless the statuses of all nodes show that this would be
+// unsafe.
+func switchSite(c *Caller, m api.NodeIDs) (api.None, error) {
+	objection := func(nodes *health.Cluster) string { return nodes.AgainstSwitching(m.Nodes) }
+	if err := c.checkMembership(objection); err != nil {
+		return api.None{}, err
+	}
+	events := Events("voters switched", "nodes", m.Nodes)
+	err := c.changeCluster(events, func(ctx context.Context) error { return c.broker.Cluster.Switch(ctx, nodeIDs(m)) })
+	c.broker.LogChange(c.Requester(), err, "voters switched", "nodes", m.Nodes)
 	return api.None{}, err
 }
 
@@ -183,11 +202,14 @@ func addNode(c *Caller, m api.NewNode) (api.None, error) {
 	if err := c.checkMembership(func(nodes *health.Cluster) string { return nodes.AgainstAdding(m) }); err != nil {
 		return api.None{}, err
 	}
-	events := Events("node added or replaced", "node", m.Node, "address", m.Address)
-	err := c.changeCluster(events, func(ctx context.Context) error {
-		return c.broker.Cluster.Add(ctx, core.Node{ID: core.NodeID(m.Node), Address: m.Address}, m.Leader)
-	})
-	c.broker.LogChange(c.Requester(), err, "node added or replaced", "node", m.Node, "address", m.Address)
+	attrs := []any{"node", m.Node, "address", m.Address}
+	if m.Standby {
+		attrs = append(attrs, "standby", true)
+	}
+	events := Events("node added or replaced", attrs...)
+	node := core.Node{ID: core.NodeID(m.Node), Address: m.Address, Standby: m.Standby}
+	err := c.changeCluster(events, func(ctx context.Context) error { return c.broker.Cluster.Add(ctx, node, m.Leader) })
+	c.broker.LogChange(c.Requester(), err, "node added or replaced", attrs...)
 	return api.None{}, err
 }
 

@@ -100,7 +100,7 @@ func New(o Options) (_ *Cluster, err error) {
 	}
 	c.peers, err = transport.New(transport.Options{
 		Self: uint16(o.Self), Logger: o.Logger, Dial: o.Keys.DialNode, Secrets: o.Keys.Secrets,
-		Admit: c.admit, FillHello: c.fillHello, CheckHello: c.checkHello,
+		Admit: c.admit, FillHello: c.fillHello, CheckHello: c.checkHello, Replaced: c.receiveNotice,
 		Receive: c.receive, Unreachable: c.unreachable,
 	})
 	if err != nil {

@@ -36,6 +36,8 @@ type Seen struct {
 	Peers map[uint16]SeenPeer `json:"peers,omitempty"`
 	// Separate says that an operator wants this cluster, although an earlier one has used its address.
 	Separate bool `json:"separate,omitempty"`
+	// IgnoredPromotion is the id of a cluster that has replaced this one by mistake, according to an operator.
+	IgnoredPromotion uint64 `json:"ignored_promotion,omitempty"`
 	// UsedBucket is the location of a bucket in which the node has found an earlier cluster.
 	UsedBucket string `json:"used_bucket,omitempty"`
 }

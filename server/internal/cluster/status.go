@@ -84,6 +84,9 @@ func copyRaftStatus(out *api.ClusterStatus, s *core.Status) {
 	out.Quorum = s.Quorum
 	out.Term, out.Leader = s.Term, uint16(s.Leader.Node())
 	out.Voters, out.Learners = nodeNumbers(s.Voters), nodeNumbers(s.Learners)
+	for _, n := range s.Standbys {
+		out.Standbys = append(out.Standbys, uint16(n))
+	}
 	out.Changing = s.MembershipChanging
 	out.Damaged, out.Repaired, out.FailedRepairs = s.Damage, s.Repaired, s.FailedRepairs
 	for _, n := range s.Missing {
@@ -128,6 +131,12 @@ func (c *Cluster) fillReplicas(out *api.ClusterStatus, s *core.Status) {
 			to.Kind = "voter"
 			if r.InSync {
 				out.InSync++
+			}
+		}
+		if standby := r.Standby; standby != nil {
+			to.Kind, to.Overdue = api.RoleStandby, standby.Overdue
+			if standby.LagKnown {
+				to.LagSeconds, to.LagBytes = new(standby.Lag.Seconds()), &standby.LagBytes
 			}
 		}
 		if r.LagKnown {

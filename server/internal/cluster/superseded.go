@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 
 	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
 )
 
@@ -30,10 +31,15 @@ type Refusal struct {
 	// DivergedAt is set for a third cause: Witness has become the leader without entries that this log has committed.
 	// It is the global offset at which this node noticed the difference.
 	DivergedAt *uint64 `json:"diverged_at,omitempty"`
+	// Promotion is set for a fourth cause: a promoted standby has replaced the cluster of this log. There is no Witness.
+	Promotion *catalog.Promotion `json:"promotion,omitempty"`
 }
 
 // explain returns an error that tells the operator why the node has stopped, and how to recover the data directory dir.
 func (r *Refusal) explain(dir string) error {
+	if r.Promotion != nil {
+		return explainPromotion(r.Promotion, dir)
+	}
 	if r.DivergedAt != nil {
 		return fmt.Errorf("%w: the log may have the only copy of acknowledged records, "+
 			"from global offset %d or earlier, so do not delete it. "+
@@ -112,6 +118,9 @@ func (c *Cluster) checkHello(hello wire.PeerHello) error {
 	peerHasNoNews := hello.Cluster == seen.Cluster && hello.ListIndex <= memberListIndex
 	if peerHasNoCluster || peerHasNoNews || c.opts.Trust() != nil { // admit refuses an untrusted peer later
 		return nil
+	}
+	if notice := c.noticeOfPromotion(hello); notice != nil {
+		return notice
 	}
 	ctx, cancel := context.WithTimeout(c.ctx, nodeTimeout)
 	defer cancel()

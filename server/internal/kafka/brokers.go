@@ -97,10 +97,12 @@ func (cluster *clusterView) find(id int32) *node {
 
 // liveNodes returns the nodes to advertise. Like Kafka, it omits nodes that are down, because some client calls need a
 // response from every listed node. If this node cannot reach a majority, it may be the one that is cut off, so all
-// nodes are returned.
+// nodes are returned. Standbys are never advertised, because they are far away.
 func liveNodes(c *api.ClusterStatus) (live []api.NodeStatus) {
+	isStandby := func(n api.NodeStatus) bool { return slices.Contains(c.Standbys, n.Node) }
+	all := slices.DeleteFunc(slices.Clone(c.Nodes), isStandby)
 	voters := 0
-	for _, n := range c.Nodes {
+	for _, n := range all {
 		if n.Connected || n.Node == c.Leader {
 			live = append(live, n)
 		}
@@ -109,7 +111,7 @@ func liveNodes(c *api.ClusterStatus) (live []api.NodeStatus) {
 		}
 	}
 	if voters <= len(c.Voters)/2 {
-		return c.Nodes
+		return all
 	}
 	return live
 }

@@ -93,5 +93,5 @@ func TestConfirm(t *testing.T) {
 	ended, cancel := context.WithCancel(t.Context())
 	cancel()
 	require.EqualError(t, (&App{Stdin: strings.NewReader("y"), Stderr: new(strings.Builder)}).askUser(ended, "sure?"),
-		"interrupted: nothing was deleted")
+		"interrupted: nothing was changed")
 }

@@ -44,7 +44,7 @@ func (a *App) Confirm(ctx context.Context, s Server, yes bool, action string) er
 	return a.askUser(ctx, Printable(fmt.Sprintf("%s, in cluster %s?", action, where)))
 }
 
-// askUser asks the user to confirm a deletion, and returns an error unless the answer is yes.
+// askUser asks the user to confirm an action, and returns an error unless the answer is yes.
 func (a *App) askUser(ctx context.Context, question string) error {
 	fmt.Fprintf(a.Stderr, "%s [y/N] ", question)
 	answer, size, err := NewLineReader(program.Interruptible(ctx, a.Stdin), maxMessage).Next()
@@ -53,12 +53,12 @@ func (a *App) askUser(ctx context.Context, question string) error {
 	}
 	switch {
 	case ctx.Err() != nil:
-		return errors.New("interrupted: nothing was deleted")
+		return errors.New("interrupted: nothing was changed")
 	case err != nil && err != io.EOF:
 		return fmt.Errorf("read the answer: %w", err)
 	}
 	if word := strings.ToLower(strings.TrimSpace(string(answer))); word != "y" && word != "yes" {
-		return errors.New("nothing was deleted")
+		return errors.New("nothing was changed")
 	}
 	return nil
 }

@@ -22,7 +22,7 @@ func (a *app) clusterCommand() *cobra.Command {
   zue-client cluster transfer 1`,
 	})
 	cmd.AddCommand(a.addCommand(), a.replaceCommand(), a.removeCommand(), a.transferCommand(), a.raiseLevelCommand(),
-		a.canStopCommand(), a.verifyCommand(), a.claimBucketCommand())
+		a.canStopCommand(), a.verifyCommand(), a.claimBucketCommand(), a.switchCommand(), a.promoteCommand())
 	return cmd
 }
 
@@ -49,6 +49,18 @@ func parseNode(text string, minID uint64) (uint16, error) {
 		return 0, program.Usagef("node id %q: must be a number from %d to %d", text, minID, maxNode)
 	}
 	return uint16(node), nil
+}
+
+// parseNodes parses several node ids.
+func parseNodes(args []string) (nodes []uint16, err error) {
+	for _, text := range args {
+		node, err := parseNode(text, minNode)
+		if err != nil {
+			return nil, err
+		}
+		nodes = append(nodes, node)
+	}
+	return nodes, nil
 }
 
 const (

@@ -28,7 +28,7 @@ const (
 )
 
 func (a *app) addCommand() *cobra.Command {
-	var force bool
+	var force, standby bool
 	cmd := &cobra.Command{
 		Use:   "add <id> <address>",
 		Short: "Add a node to a server or a cluster",
@@ -37,20 +37,26 @@ node id, and <address> is the host:port at which clients and other nodes reach t
 "zue-server --join <id>". If add fails, it is safe to run it again.
 
 add refuses to proceed if an existing node was started in a way that would bootstrap a new cluster after the loss of
-its disk. For this reason, restart a single server with --join 1 before you add nodes to it.`,
+its disk. For this reason, restart a single server with --join 1 before you add nodes to it.
+
+With --standby, the node gets the log, but never votes or leads, so it can be at a distant site. See "cluster switch"
+and "cluster promote".`,
 		Example: `  zue-client cluster add 2 127.0.0.1:9002
-  zue-client cluster add 2 10.0.0.2:9000 --nodes 10.0.0.1:9000`,
+  zue-client cluster add 2 10.0.0.2:9000 --nodes 10.0.0.1:9000
+  zue-client cluster add 4 10.1.0.4:9000 --standby`,
 		Args: cli.WantArgs("id", "address"),
 		RunE: a.OnServer(func(cmd *cobra.Command, s cli.Server, args []string) error {
 			n, err := parseNewcomer(args[0], args[1])
 			if err != nil {
 				return err
 			}
-			return a.join(cmd.Context(), s, api.NewNode{Node: n.node, Address: n.address, Force: force})
+			request := api.NewNode{Node: n.node, Address: n.address, Force: force, Standby: standby}
+			return a.join(cmd.Context(), s, request)
 		}),
 	}
 	cmd.Flags().BoolVar(&force, "force", false,
 		"add the node even if a member would start a new cluster after losing its disk")
+	cmd.Flags().BoolVar(&standby, "standby", false, "add a node that never votes or leads, for a second site")
 	return cmd
 }
 
@@ -124,6 +130,10 @@ func (a *app) join(ctx context.Context, s cli.Server, request api.NewNode) error
 	if err != nil {
 		return err
 	}
+	if level := poll.anyStatus().FormatLevel; st.MaxFormatLevel < level {
+		return fmt.Errorf("the server at %s knows only format levels up to %d, but the cluster has level %d: upgrade it",
+			n.address, st.MaxFormatLevel, level)
+	}
 	request.Incarnation = st.Cluster.Incarnation // identifies the node's data directory, like Kafka's directory id
 	stall := &stallDetector{timeout: a.Timeout}
 	for {
@@ -136,6 +146,9 @@ func (a *app) join(ctx context.Context, s cli.Server, request api.NewNode) error
 			}
 			progress := poll.progress(n)
 			// A learner that has caught up also counts as joined, if the leader does not promote it soon.
+			if progress.standby {
+				return a.printStandbyJoined(poll, n)
+			}
 			if progress.voter || progress.caughtUp && stall.unchangedFor(progress.state) >= promotionTime {
 				return a.printJoined(poll, n, progress.voter)
 			}
@@ -212,6 +225,7 @@ func (a *app) checkNewcomer(ctx context.Context, poll *statusPoll, n newcomer) (
 type joinProgress struct {
 	voter    bool   // the node is a voter, and has replaced any other machine with its id
 	caughtUp bool   // the node has caught up, but is still a learner
+	standby bool // the node is a standby, and could be promoted
 	state    string // a description for the user, which changes whenever the node makes progress
 }
 
@@ -264,6 +278,10 @@ func replicaProgress(replica api.ReplicaStatus, newNode, leader *api.Status) joi
 			return joinProgress{voter: true}
 		}
 		return joinProgress{state: "the membership is changing"}
+	case replica.Kind == api.RoleStandby && replica.InSync && newNode.Standby != nil && newNode.Standby.Complete:
+		return joinProgress{standby: true}
+	case replica.Kind == api.RoleStandby && replica.InSync:
+		return joinProgress{state: "it has the records, but not all metadata yet"}
 	case replica.InSync && membershipChanging: // the leader may be promoting it
 		return joinProgress{state: "it has all records, and the membership is changing"}
 	case replica.InSync:
@@ -302,6 +320,13 @@ func (a *app) printJoined(poll *statusPoll, n newcomer, voter bool) error {
 	}{n.node, voter, voters})
 }
 
+// printStandbyJoined prints that a standby has joined and caught up.
+func (a *app) printStandbyJoined(poll *statusPoll, n newcomer) error {
+	voters := poll.Leader.Cluster.Voters
+	text := fmt.Sprintf("node %d is a standby, and has caught up; voters: %s\n", n.node, numberList(voters))
+	return a.Print(text, map[string]any{"node": n.node, "voter": false, "standby": true, "voters": voters})
+}
+
 // nodeNames returns text such as "node 1" or "nodes 1, 2".
 func nodeNames(nodes []uint16) string {
 	if len(nodes) == 1 {
@@ -327,13 +352,9 @@ to run it again.`,
   zue-client cluster remove 2 3`,
 		Args: cli.AtLeast("id"),
 		RunE: a.OnServer(func(cmd *cobra.Command, s cli.Server, args []string) error {
-			var nodes []uint16
-			for _, text := range args {
-				node, err := parseNode(text, minNode)
-				if err != nil {
-					return err
-				}
-				nodes = append(nodes, node)
+			nodes, err := parseNodes(args)
+			if err != nil {
+				return err
 			}
 			return a.remove(cmd.Context(), s, nodes)
 		}),

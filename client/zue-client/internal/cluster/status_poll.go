@@ -26,6 +26,14 @@ type statusPoll struct{ health.Cluster }
 // errNoCluster means that a server is not a node of a cluster.
 var errNoCluster = errors.New("this server is not part of a cluster")
 
+// promotedError says that a standby no longer belongs to the polled cluster, because it was promoted in this mode.
+type promotedError struct{ mode string }
+
+// Error implements error.
+func (e *promotedError) Error() string {
+	return fmt.Sprintf("it was promoted (%s), and belongs to a new cluster", e.mode)
+}
+
 // pollCluster asks s for its status, and then every other node of its cluster. The second result is the status of s.
 // It is an error if s does not respond, but not if another node does not. If s is a single server, pollCluster returns
 // its status together with errNoCluster.
@@ -101,6 +109,8 @@ func (a *app) fetchStatus(ctx context.Context, n *health.Node, clusterID string)
 		return err
 	case st.Cluster.Node != n.ID:
 		return fmt.Errorf("%s is node %d", n.Address, st.Cluster.Node)
+	case st.Promotion != nil && st.Promotion.FormerCluster == clusterID:
+		return &promotedError{st.Promotion.Mode}
 	case st.Role == api.RoleAlone && st.Cluster.ID != clusterID:
 		return fmt.Errorf("%s: %w", n.Address, errNoCluster)
 	}

@@ -1,0 +1,105 @@
+package rebuild
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"path/filepath"
+
+	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/storage/vfs"
+)
+
+// A standby that must copy the log again keeps its old one in [OldDir] until the copy is complete, because it may be the
+// only one outside the first site. See "Copying the log again" in docs/internals/standby.md.
+
+const (
+	// keptFormat is the name of such a directory. It describes the log, so that nobody has to open it.
+	keptFormat = "standby-%016x-%d-%d"
+	// obsoleteName is the name of a directory in OldDir whose files are being deleted.
+	obsoleteName = "standby-obsolete"
+)
+
+// KeptPath returns the path to which a standby moves its complete log, with [Swap], before it copies the log again.
+func KeptPath(dir string, l core.CompleteLog) string {
+	return filepath.Join(dir, OldDir, fmt.Sprintf(keptFormat, l.Cluster, l.CommitIndex, l.UpToMillis))
+}
+
+// ObsoletePath returns the path to which a standby moves a log that it does not need, so that [PruneKept] deletes it.
+func ObsoletePath(dir string) string { return filepath.Join(dir, OldDir, obsoleteName) }
+
+// keptLogs returns the logs of a cluster that the standby with this data directory has kept.
+func keptLogs(fsys vfs.FS, dir string, cluster uint64) (logs []core.CompleteLog) {
+	names, _ := fsys.List(filepath.Join(dir, OldDir)) // it may not exist
+	for _, name := range names {
+		var l core.CompleteLog
+		_, err := fmt.Sscanf(name, keptFormat, &l.Cluster, &l.CommitIndex, &l.UpToMillis)
+		if err == nil && l.Cluster == cluster && filepath.Base(KeptPath(dir, l)) == name {
+			logs = append(logs, l)
+		}
+	}
+	return logs
+}
+
+// Kept returns the longest log of a cluster that the standby with this data directory has kept, or zero.
+func Kept(fsys vfs.FS, dir string, cluster uint64) (longest core.CompleteLog) {
+	for _, l := range keptLogs(fsys, dir, cluster) {
+		if l.CommitIndex > longest.CommitIndex {
+			longest = l
+		}
+	}
+	return longest
+}
+
+// RestoreKept makes the kept log l the log of dir again, in place of an unfinished copy, which [PruneKept] deletes. The
+// log in dir must be closed. After a crash, call [Resume].
+func RestoreKept(fsys vfs.FS, dir string, l core.CompleteLog) error {
+	if err := removeObsolete(fsys, dir); err != nil {
+		return err
+	}
+	// With this name, the kept log looks like the result of an interrupted Swap.
+	if err := fsys.Rename(KeptPath(dir, l), filepath.Join(dir, waitingPrefix+obsoleteName)); err != nil {
+		return err
+	}
+	if err := errors.Join(fsys.SyncDir(dir), fsys.SyncDir(filepath.Join(dir, OldDir))); err != nil {
+		return err
+	}
+	_, err := Resume(fsys, dir)
+	return err
+}
+
+// PruneKept deletes the kept logs that are no longer needed, because another kept log or the current one is at least as
+// long. current describes the current log, and needs only its Cluster if that log is incomplete.
+func PruneKept(fsys vfs.FS, dir string, current core.CompleteLog) error {
+	longest := Kept(fsys, dir, current.Cluster)
+	if err := removeObsolete(fsys, dir); err != nil {
+		return err
+	}
+	for _, l := range keptLogs(fsys, dir, current.Cluster) {
+		if l == longest && l.CommitIndex > current.CommitIndex {
+			continue
+		}
+		// Rename it first, so that a crash cannot leave a part of a log under the name of a complete one.
+		if err := fsys.Rename(KeptPath(dir, l), ObsoletePath(dir)); err != nil {
+			return err
+		}
+		if err := fsys.SyncDir(filepath.Join(dir, OldDir)); err != nil {
+			return err
+		}
+		if err := removeObsolete(fsys, dir); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// removeObsolete deletes the directory obsoleteName, if it exists.
+func removeObsolete(fsys vfs.FS, dir string) error {
+	obsolete := ObsoletePath(dir)
+	if err := removeFiles(fsys, obsolete); errors.Is(err, fs.ErrNotExist) {
+		return nil
+	} else if err != nil {
+		return err
+	}
+	return removeEmpty(fsys, obsolete)
+}

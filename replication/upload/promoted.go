@@ -1,0 +1,148 @@
+package upload
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"io"
+	"slices"
+
+	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/replication/planted"
+	"github.com/zue-log/zue/storage/bucket"
+	"github.com/zue-log/zue/storage/repository"
+)
+
+// This file has the bucket's part in the promotion of a standby: the new cluster's folder, and the mark that stops the
+// old cluster. See docs/internals/standby.md.
+
+// ReplacedError says that the bucket has the mark of a promoted standby, which has replaced this cluster. It wraps
+// [ErrConflict].
+type ReplacedError struct{ catalog.Promotion }
+
+// Error implements error.
+func (e *ReplacedError) Error() string {
+	return fmt.Sprintf("%v: a standby was promoted to cluster %016x, and has replaced this cluster; "+
+		"uploads and deletions are paused; if that was a mistake, stop the other cluster, and delete the object %s",
+		ErrConflict, e.Cluster, repository.MarkKey(repository.Cluster(e.Former)))
+}
+
+// Unwrap returns [ErrConflict].
+func (e *ReplacedError) Unwrap() error { return ErrConflict }
+
+// RepositoryOf returns the part of the configured bucket b that has the backup of a cluster.
+func RepositoryOf(b bucket.Bucket, cluster uint64) bucket.Bucket {
+	if core.IsPromoted(cluster) {
+		return repository.PromotedFolder(b, repository.Cluster(cluster))
+	}
+	return b
+}
+
+// For returns the configuration with the buckets that the cluster of a log really uses. They differ from the configured
+// ones if the log has passed through a promotion: each promoted cluster has its own folder, and the folders of the
+// earlier clusters count as former buckets.
+func (c Config) For(topics *catalog.Reader) Config {
+	cluster, promotions := topics.Cluster(), topics.Promotions()
+	configured := c.FormerBuckets
+	if core.IsPromoted(cluster) {
+		configured = c.Buckets()
+	}
+	c.Bucket = RepositoryOf(c.Bucket, cluster)
+	c.FormerBuckets = nil
+	for _, b := range configured {
+		for _, p := range slices.Backward(promotions) {
+			c.addFormerBucket(RepositoryOf(b, p.Cluster))
+		}
+		c.addFormerBucket(b)
+	}
+	return c
+}
+
+// addFormerBucket adds b to the former buckets, unless it is the current one.
+func (c *Config) addFormerBucket(b bucket.Bucket) {
+	if b.String() != c.Bucket.String() {
+		c.FormerBuckets = append(c.FormerBuckets, b)
+	}
+}
+
+// buckets returns the configuration with the buckets that the node's cluster uses.
+func (u *Uploader) buckets() Config { return u.opts.For(u.opts.Node.Catalog()) }
+
+// bucket returns the repository of the node's cluster.
+func (u *Uploader) bucket() bucket.Bucket {
+	return RepositoryOf(u.opts.Bucket, u.opts.Node.Catalog().Cluster())
+}
+
+// CheckNotReplaced returns a [*ReplacedError] if the configured bucket b has the mark of a standby that has replaced the
+// cluster. Other errors are those of the bucket.
+func CheckNotReplaced(ctx context.Context, b bucket.Bucket, cluster uint64) error {
+	description, err := repository.ReadMark(ctx, RepositoryOf(b, cluster), repository.Cluster(cluster))
+	if description == nil || err != nil {
+		return err
+	}
+	var replaced ReplacedError
+	if json.Unmarshal(description, &replaced.Promotion) != nil || replaced.Former != cluster {
+		return fmt.Errorf("%w: %s", repository.ErrDamaged, repository.MarkKey(repository.Cluster(cluster)))
+	}
+	return &replaced
+}
+
+// checkNotReplaced returns an error, and tells Options.Replaced, if a promoted standby has replaced this cluster.
+func (u *Uploader) checkNotReplaced(ctx context.Context, cluster repository.Cluster) error {
+	if planted.Bug("mark ignored") {
+		return nil
+	}
+	err := CheckNotReplaced(ctx, u.opts.Bucket, uint64(cluster))
+	if replaced, ok := err.(*ReplacedError); ok && u.opts.Replaced != nil {
+		u.opts.Replaced(replaced.Promotion)
+	}
+	return err
+}
+
+// markReplacedCluster writes the mark into the repository of the cluster that this one has replaced, if any. It must
+// succeed before the cluster first claims its own folder, so that a later leader repeats it after a failure.
+//
+// The error is ErrWrongBucket if the replaced cluster had a backup that is not there, for example because a network
+// share is not mounted. An operator can overrule that, which is what confirmed means.
+func (u *Uploader) markReplacedCluster(ctx context.Context, confirmed bool) error {
+	p, wasPromoted := u.opts.Node.Catalog().Promotion()
+	if !wasPromoted || u.bucketState().Used() || !p.HadBucket {
+		return nil
+	}
+	description, _ := json.Marshal(p) // cannot fail: it has only numbers
+	found := false
+	for _, b := range u.opts.Buckets() {
+		former := RepositoryOf(b, p.Former)
+		owned, err := repository.IsAcquiredBy(ctx, former, repository.Cluster(p.Former))
+		if err != nil {
+			return err
+		}
+		found = found || owned
+		if !owned || p.Mode != catalog.Takeover && !planted.Bug("drill writes the mark") {
+			continue
+		}
+		if err := repository.WriteMark(ctx, former, repository.Cluster(p.Former), description); err != nil {
+			return fmt.Errorf("mark the backup of the replaced cluster: %w", err)
+		}
+	}
+	if !found && !confirmed {
+		return ErrWrongBucket
+	}
+	return nil
+}
+
+// Readable returns a bucket whose Get finds a tiered object in any of the buckets that the cluster of a log uses at the
+// time of the call: see [Config.For]. Its other methods must not be used.
+func (c Config) Readable(topics *catalog.Reader) bucket.Bucket { return readable{c.Bucket, c, topics} }
+
+type readable struct {
+	bucket.Bucket
+	config Config
+	topics *catalog.Reader
+}
+
+// Get implements [bucket.Bucket].
+func (r readable) Get(ctx context.Context, key string, offset, length int64) (io.ReadCloser, error) {
+	return repository.WithFallbacks(r.config.For(r.topics).Buckets()...).Get(ctx, key, offset, length)
+}
