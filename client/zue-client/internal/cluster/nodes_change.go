@@ -25,6 +25,9 @@ const (
 	// promotionTime is how long to wait for the leader to promote a caught-up learner to a voter. After that, the node
 	// is reported as having joined without a vote.
 	promotionTime = time.Second
+	// duePromotionTime replaces promotionTime if the node does not have to wait for a second learner. Above format
+	// level 1, the leader promotes a learner only after its first report, which by default can take 2 seconds.
+	duePromotionTime = 5 * time.Second
 )
 
 func (a *app) addCommand() *cobra.Command {
@@ -136,7 +139,11 @@ func (a *app) join(ctx context.Context, s cli.Server, request api.NewNode) error
 			}
 			progress := poll.progress(n)
 			// A learner that has caught up also counts as joined, if the leader does not promote it soon.
-			if progress.voter || progress.caughtUp && stall.unchangedFor(progress.state) >= promotionTime {
+			patience := promotionTime
+			if !needsSecondLearner(poll.Leader.Cluster, n.node) {
+				patience = min(duePromotionTime, stall.timeout)
+			}
+			if progress.voter || progress.caughtUp && stall.unchangedFor(progress.state) >= patience {
 				return a.printJoined(poll, n, progress.voter)
 			}
 			reason = progress.state
@@ -273,6 +280,16 @@ func replicaProgress(replica api.ReplicaStatus, newNode, leader *api.Status) joi
 		max(replica.End, newNode.EndOffset), leader.EndOffset)}
 }
 
+// needsSecondLearner reports whether a learner cannot become a voter until another learner has caught up, because the
+// leader keeps the number of voters odd.
+func needsSecondLearner(leader *api.ClusterStatus, learner uint16) bool {
+	replacesVoter := slices.Contains(leader.Voters, learner)
+	hasPartner := slices.ContainsFunc(leader.Replicas, func(r api.ReplicaStatus) bool {
+		return r.Node != learner && r.Kind == "learner" && r.InSync
+	})
+	return len(leader.Voters)%2 == 1 && !replacesVoter && !hasPartner
+}
+
 // troubleBetween returns why a node cannot connect to another one, or "".
 func troubleBetween(from *api.ClusterStatus, to uint16) string {
 	for _, n := range from.Nodes {
@@ -289,7 +306,7 @@ func (a *app) printJoined(poll *statusPoll, n newcomer, voter bool) error {
 	text := fmt.Sprintf("node %d has joined; voters: %s\n", n.node, numberList(voters))
 	if !voter {
 		when := "when more of the other voters are in sync"
-		if len(voters)%2 == 1 {
+		if needsSecondLearner(poll.Leader.Cluster, n.node) {
 			when = fmt.Sprintf("together with the next node that you add, because %s tolerate no more failures than %d",
 				units.Count(len(voters)+1, "voter"), len(voters))
 		}
