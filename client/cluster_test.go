@@ -335,8 +335,8 @@ func TestClusterRequests(t *testing.T) {
 
 	at, err := c.HashAt(ctx, 5)
 	require.NoError(t, err)
-	require.Equal(t, api.LogHash{Index: 7, Term: 2, First: 5, Next: 6, ChainHash: at.ChainHash}, at,
-		"the log begins with a control entry")
+	require.Equal(t, api.LogHash{Index: 8, Term: 2, First: 5, Next: 6, ChainHash: at.ChainHash}, at,
+		"the log begins with the format level and the first entry of the leader")
 	_, err = c.HashAt(ctx, 10)
 	require.ErrorContains(t, err, "get chain hash at offset 10 from "+cluster.Addresses()[1]+": invalid_offset")
 }

@@ -57,7 +57,7 @@ var auditedOperations = []auditedChange{
 	{api.AlterSchemaSettings.Name, `{"compatibility":"FULL"}`, "schema settings changed succeeded"},
 	{api.DeleteSubject.Name, `{"subject":"s"}`, "schema deleted succeeded"},
 
-	{api.RaiseLevel.Name, `{"level":1}`, "format level raised succeeded"},
+	{api.RaiseLevel.Name, currentLevelBody, "format level raised succeeded"},
 	{api.ClaimBucket.Name, `{}`, "bucket claimed failed"},
 	{api.AddNode.Name, `{"node":4,"address":"127.0.0.1:1"}`, "node added or replaced succeeded"},
 	{api.RemoveNodes.Name, `{"nodes":[4]}`, "nodes removed succeeded"},

@@ -18,6 +18,7 @@ import (
 
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/server/internal/audit"
 	"github.com/zue-log/zue/server/internal/broker"
@@ -244,13 +245,14 @@ func TestRescueWithoutQuorumIsAuditedLater(t *testing.T) {
 	c := startSecure(t, 1, false, func(o *broker.Options) { node.Node, o.Node = o.Node, node })
 	node.degraded.Store(true)
 	c.connectAs(c.led, "root").snapshot()
-	require.NoError(t, c.root.RaiseLevel(t.Context(), 1))
+	require.NoError(t, c.root.RaiseLevel(t.Context(), uint8(catalog.MaxLevel)))
 	require.Len(t, c.logged("audit record postponed"), 4)
 	require.Contains(t, newAPI(t, c.led.addr).as("root").want(200, "GET /metrics", ""), "zue_audit_pending_records 4\n")
 	require.Error(t, c.led.current.broker.FlushAudit(t.Context()))
 	node.degraded.Store(false)
 	require.Subset(t, summaries(c.auditRecords(wire.AuditTopic)), []string{
-		"root: backup started requested map[node:1]", "root: format level raised succeeded map[format_level:1]",
+		"root: backup started requested map[node:1]",
+		fmt.Sprintf("root: format level raised succeeded map[format_level:%d]", catalog.MaxLevel),
 	})
 }
 

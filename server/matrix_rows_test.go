@@ -143,7 +143,7 @@ var operationRows = []matrixRow{
 	row("cluster.add", needsAdmin, `{"node":1,"address":"127.0.0.1:1"}`).thenFails("in the cluster already"),
 	row("cluster.can-stop", "role zue-monitor", `{"node":1}`).or("describe $cluster"),
 	row("cluster.claim-bucket", needsAdmin, `{}`).thenFails("bucket"),
-	row("cluster.raise-level", needsAdmin, `{"level":1}`),
+	row("cluster.raise-level", needsAdmin, currentLevelBody),
 	row("cluster.remove", needsAdmin, `{"nodes":[9]}`).thenFails("the only node"),
 	row("cluster.transfer", needsAdmin, `{"node":9}`).thenFails("node 9"),
 

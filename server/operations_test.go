@@ -14,12 +14,16 @@ import (
 
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/server/internal/auth"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/tests/harness/reference"
 )
+
+// currentLevelBody asks for the format level that a new cluster already has, so it succeeds and changes nothing.
+var currentLevelBody = fmt.Sprintf(`{"level":%d}`, catalog.MaxLevel)
 
 // exampleMembers has a valid value for each member that an operation requires.
 var exampleMembers = map[string]any{
@@ -160,7 +164,7 @@ func TestAdministrationOverHTTP(t *testing.T) {
 	root.want(204, "DELETE /v1/users/shop", "")
 	root.want(404, "DELETE /v1/users/shop", "")
 
-	root.want(204, "POST /v1/cluster/raise-level", `{"level":1}`)
+	root.want(204, "POST /v1/cluster/raise-level", currentLevelBody)
 	for members, want := range map[string]string{
 		`"node":2`:                "in the cluster already",
 		`"node":4,"replace":true`: "not in the cluster",

@@ -288,10 +288,11 @@ func TestVerifyFindsADifference(t *testing.T) {
 		require.Equal(t, exitFailed, got.code)
 		require.Empty(t, got.stderr)
 		first := planted / 4 * 4 // of its entry
+		index := planted/4 + 3   // the records follow the two control entries with which the log begins
 		require.Regexp(t, fmt.Sprintf(`^nodes 1, 2, 3 DIFFER from global offset %d on \(compared 0 to 999\)
   nodes 1, 3: entry %d of term 2, global offsets %d to %d, chain hash [0-9a-f]{16}
   node 2: entry %d of term 2, global offsets %d to %d, chain hash [0-9a-f]{16}
-  first copy the data directories`, first, planted/4+2, first, first+3, planted/4+2, first, first+3), got.stdout)
+  first copy the data directories`, first, index, first, first+3, index, first, first+3), got.stdout)
 	}
 
 	forge(t, c, direct, 517) // in the entry of 516 to 519

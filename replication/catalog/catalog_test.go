@@ -321,6 +321,13 @@ func TestLevelEntry(t *testing.T) {
 	}
 }
 
+func TestFeatureIsRefusedBelowItsLevel(t *testing.T) {
+	err := FirstLevel.Require(StandbyLevel, "a standby")
+	require.ErrorIs(t, err, ErrLevel)
+	require.ErrorContains(t, err, "a standby needs level 2, not 1")
+	require.NoError(t, StandbyLevel.Require(StandbyLevel, "a standby"))
+}
+
 // A trim fails if a partition is gone. Retention covers many topics in one entry, so one deleted topic must not stop
 // it.
 func TestMoveStarts(t *testing.T) {

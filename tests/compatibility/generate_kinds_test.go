@@ -70,12 +70,9 @@ func missingKinds(t *testing.T, dir string) (missing []string) {
 // isWritten reports whether this version of Zue can write a type of control entry. It asks the catalog, so that a new
 // type is wanted as soon as it is defined.
 func isWritten(controlType byte) bool {
-	const confChangeV1, raiseLevel = 0x02, 0x15
-	switch controlType {
-	case confChangeV1: // Zue proposes only raftpb.ConfChangeV2
+	const confChangeV1 = 0x02
+	if controlType == confChangeV1 { // Zue proposes only raftpb.ConfChangeV2
 		return false
-	case raiseLevel:
-		return catalog.MaxLevel > 1
 	}
 	entry := storage.NewEntry(1, 1, storage.KindControl, []byte{controlType})
 	return !errors.Is(catalog.New(1, catalog.DefaultPolicy).Add(&entry, 0), catalog.ErrNewerFormat)
