@@ -137,7 +137,7 @@ func testLevelOfCluster(t *testing.T, newer string) {
 	l.check()
 }
 
-// A new cluster can use the features of the highest level at once.
+// A new cluster can use the features of the highest level at once, so the old program cannot join it.
 func testLevelOfNewCluster(t *testing.T, newer string) {
 	c := newCluster(t, 3, "")
 	for _, n := range c.nodes {
@@ -150,6 +150,10 @@ func testLevelOfNewCluster(t *testing.T, newer string) {
 	}
 	c.waitHealthy()
 	require.Zero(t, c.nodes[0].ask("topic", "create", "a:b").Code)
+
+	old := c.newNode(4)
+	refusal := c.nodes[0].ask("cluster", "add", "4", old.Address(), "--force").Stderr
+	require.Contains(t, refusal, fmt.Sprintf("knows only levels up to %d: upgrade it first", oldLevel))
 }
 
 // A restore keeps the newest users of a repository, even if its records are older. An old program could misread those

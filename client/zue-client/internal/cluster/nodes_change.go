@@ -192,6 +192,7 @@ func (w *stallDetector) unchangedFor(state string) time.Duration {
 func (a *app) checkNewcomer(ctx context.Context, poll *statusPoll, n newcomer) (*client.Status, error) {
 	_, port, _ := net.SplitHostPort(n.address)
 	start := fmt.Sprintf("zue-server --join %d %s <data_dir>", n.node, port)
+	level := poll.anyStatus().FormatLevel
 	st, err := a.statusAt(ctx, n.address, a.Timeout)
 	switch id := poll.anyStatus().Cluster.ID; {
 	case cli.IsCode(err, wire.CodeUnauthenticated): // not wrapped, because the usual hint about passwords would mislead
@@ -211,6 +212,9 @@ func (a *app) checkNewcomer(ctx context.Context, poll *statusPoll, n newcomer) (
 	case st.Cluster.Node != n.node:
 		return nil, fmt.Errorf("the server at %s is node %d: check the address, or start it with %s",
 			n.address, st.Cluster.Node, start)
+	case st.MaxFormatLevel < level: // it would exit as soon as it received the log
+		return nil, fmt.Errorf("the cluster has format level %d, but the server at %s (version %s) knows only "+
+			"levels up to %d: upgrade it first", level, n.address, cli.Printable(st.Version), st.MaxFormatLevel)
 	}
 	return st, nil
 }
