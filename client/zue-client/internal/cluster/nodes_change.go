@@ -25,6 +25,9 @@ const (
 	// promotionTime is how long to wait for the leader to promote a caught-up learner to a voter. After that, the node
 	// is reported as having joined without a vote.
 	promotionTime = time.Second
+	// duePromotionTime replaces promotionTime if the node does not have to wait for a second learner. Above format
+	// level 1, the leader promotes a learner only after its first report, which by default can take 2 seconds.
+	duePromotionTime = 5 * time.Second
 )
 
 func (a *app) addCommand() *cobra.Command {
@@ -130,10 +133,6 @@ func (a *app) join(ctx context.Context, s cli.Server, request api.NewNode) error
 	if err != nil {
 		return err
 	}
-	if level := poll.anyStatus().FormatLevel; st.MaxFormatLevel < level {
-		return fmt.Errorf("the server at %s knows only format levels up to %d, but the cluster has level %d: upgrade it",
-			n.address, st.MaxFormatLevel, level)
-	}
 	request.Incarnation = st.Cluster.Incarnation // identifies the node's data directory, like Kafka's directory id
 	stall := &stallDetector{timeout: a.Timeout}
 	for {
@@ -145,11 +144,15 @@ func (a *app) join(ctx context.Context, s cli.Server, request api.NewNode) error
 				return err
 			}
 			progress := poll.progress(n)
-			// A learner that has caught up also counts as joined, if the leader does not promote it soon.
 			if progress.standby {
 				return a.printStandbyJoined(poll, n)
 			}
-			if progress.voter || progress.caughtUp && stall.unchangedFor(progress.state) >= promotionTime {
+			// A learner that has caught up also counts as joined, if the leader does not promote it soon.
+			patience := promotionTime
+			if !needsSecondLearner(poll.Leader.Cluster, n.node) {
+				patience = min(duePromotionTime, stall.timeout)
+			}
+			if progress.voter || progress.caughtUp && stall.unchangedFor(progress.state) >= patience {
 				return a.printJoined(poll, n, progress.voter)
 			}
 			reason = progress.state
@@ -198,6 +201,7 @@ func (w *stallDetector) unchangedFor(state string) time.Duration {
 func (a *app) checkNewcomer(ctx context.Context, poll *statusPoll, n newcomer) (*client.Status, error) {
 	_, port, _ := net.SplitHostPort(n.address)
 	start := fmt.Sprintf("zue-server --join %d %s <data_dir>", n.node, port)
+	level := poll.anyStatus().FormatLevel
 	st, err := a.statusAt(ctx, n.address, a.Timeout)
 	switch id := poll.anyStatus().Cluster.ID; {
 	case cli.IsCode(err, wire.CodeUnauthenticated): // not wrapped, because the usual hint about passwords would mislead
@@ -217,6 +221,9 @@ func (a *app) checkNewcomer(ctx context.Context, poll *statusPoll, n newcomer) (
 	case st.Cluster.Node != n.node:
 		return nil, fmt.Errorf("the server at %s is node %d: check the address, or start it with %s",
 			n.address, st.Cluster.Node, start)
+	case st.MaxFormatLevel < level: // it would exit as soon as it received the log
+		return nil, fmt.Errorf("the cluster has format level %d, but the server at %s (version %s) knows only "+
+			"levels up to %d: upgrade it first", level, n.address, cli.Printable(st.Version), st.MaxFormatLevel)
 	}
 	return st, nil
 }
@@ -291,6 +298,16 @@ func replicaProgress(replica api.ReplicaStatus, newNode, leader *api.Status) joi
 		max(replica.End, newNode.EndOffset), leader.EndOffset)}
 }
 
+// needsSecondLearner reports whether a learner cannot become a voter until another learner has caught up, because the
+// leader keeps the number of voters odd.
+func needsSecondLearner(leader *api.ClusterStatus, learner uint16) bool {
+	replacesVoter := slices.Contains(leader.Voters, learner)
+	hasPartner := slices.ContainsFunc(leader.Replicas, func(r api.ReplicaStatus) bool {
+		return r.Node != learner && r.Kind == "learner" && r.InSync
+	})
+	return len(leader.Voters)%2 == 1 && !replacesVoter && !hasPartner
+}
+
 // troubleBetween returns why a node cannot connect to another one, or "".
 func troubleBetween(from *api.ClusterStatus, to uint16) string {
 	for _, n := range from.Nodes {
@@ -307,7 +324,7 @@ func (a *app) printJoined(poll *statusPoll, n newcomer, voter bool) error {
 	text := fmt.Sprintf("node %d has joined; voters: %s\n", n.node, numberList(voters))
 	if !voter {
 		when := "when more of the other voters are in sync"
-		if len(voters)%2 == 1 {
+		if needsSecondLearner(poll.Leader.Cluster, n.node) {
 			when = fmt.Sprintf("together with the next node that you add, because %s tolerate no more failures than %d",
 				units.Count(len(voters)+1, "voter"), len(voters))
 		}
