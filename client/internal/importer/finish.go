@@ -63,8 +63,7 @@ func (im *Importer) Finish(ctx context.Context, o FinishOptions) (*Finished, err
 		im.warnOfGrowth(ctx, first.finished)
 		return &Finished{Others: first.unselected}, im.finishSchemas(ctx, first)
 	}
-	const follow = false
-	if err := im.Run(ctx, follow); err != nil {
+	if err := im.Run(ctx, RunOptions{skipAllGroups: true}); err != nil {
 		return nil, err
 	}
 	// Wait out o.Quiet, so that a producer that is still running shows up in the source's end offsets.
@@ -87,6 +86,11 @@ func (im *Importer) Finish(ctx context.Context, o FinishOptions) (*Finished, err
 	}
 	done, err := im.copyMetadata(ctx, s, groups)
 	if err != nil {
+		return nil, err
+	}
+	// The offsets that are still provisional belong to skipped groups, or to groups that the source no longer has.
+	skipped := func(group string) bool { return slices.Contains(o.SkipGroups, group) }
+	if err := im.settleProvisional(ctx, s.topics, skipped); err != nil {
 		return nil, err
 	}
 	if err := im.finishSchemas(ctx, s); err != nil {
@@ -281,14 +285,18 @@ func (im *Importer) finishTopics(ctx context.Context, s *snapshot) error {
 		}
 		topics[t.name] = t.zueID()
 	}
-	ctx, cancel := context.WithTimeout(ctx, im.opts.Timeout)
+	limited, cancel := context.WithTimeout(ctx, im.opts.Timeout)
 	defer cancel()
-	err = im.opts.Zue.FinishImports(ctx, topics)
+	err = im.opts.Zue.FinishImports(limited, topics)
 	if refusedWith(err, wire.CodeUnknownTopic) {
 		return fmt.Errorf(`%w: another command has just removed it, but the other topics are finished; `+
 			`begin again with "import run"`, err)
 	}
-	return err
+	if err != nil {
+		return err
+	}
+	im.deleteCheckpoints(ctx, s.topics)
+	return nil
 }
 
 func errChangedCopy(t *topic) error {

@@ -48,7 +48,7 @@ func beginMove(t *testing.T) *move {
 	m.source, m.zue = m.dial(m.from), m.dial(m.to)
 	require.NoError(t, m.source.CreateTopics(t.Context(), 1, "a", "b"))
 	require.NoError(t, m.kafka(m.from).ProduceSync(t.Context(), &kgo.Record{Topic: "a"}, &kgo.Record{Topic: "b"}).FirstErr())
-	require.NoError(t, m.importer().Run(t.Context(), false))
+	require.NoError(t, m.importer().Run(t.Context(), RunOptions{}))
 	return m
 }
 
@@ -90,7 +90,7 @@ func TestFinishRefusesCopyThatItHasNotCompared(t *testing.T) {
 	other := m.importer()
 	topics, err := m.finish(afterComparison(func() {
 		assert.NoError(t, m.zue.AbortImports(t.Context(), map[string]uint32{"b": 0}))
-		assert.NoError(t, other.Run(t.Context(), false))
+		assert.NoError(t, other.Run(t.Context(), RunOptions{}))
 	}))
 	require.ErrorContains(t, err, "has changed the copy of topic b")
 	require.True(t, topics["a"].Importing && topics["b"].Importing)

@@ -14,35 +14,30 @@ import (
 
 // group is a consumer group or share group of the source cluster, with its offsets in the imported topics.
 type group struct {
-	name    string
-	kind    string // Kafka's type, such as "classic"; "" before Kafka 3.8
-	running bool   // it may have members
-	offsets kadm.Offsets
+	name         string
+	kind         string // Kafka's type, such as "classic"; "" before Kafka 3.8
+	protocolType string // such as "consumer" or "connect"
+	running      bool   // it may have members
+	offsets      kadm.Offsets
 }
 
 func (g *group) shared() bool { return g.kind == "share" }
 
+// noLeaderEpoch is the leader epoch of each offset that the importer commits.
+const noLeaderEpoch = -1
+
 // groups returns the source's groups that have offsets in the topics of s, sorted by name. It omits the groups in skip.
 func (im *Importer) groups(ctx context.Context, s *snapshot, skip []string) (groups []group, err error) {
-	limited, cancel := context.WithTimeout(ctx, im.opts.Timeout)
-	defer cancel()
-	listed, err := kadm.NewClient(im.opts.Source).ListGroups(limited)
-	if err := cmp.Or(err, im.source.checkCoordinators(limited)); err != nil {
-		return nil, fmt.Errorf("list the source's groups: %w", err)
+	listed, err := im.listGroups(kadm.RequireStable(ctx), im.opts.Source, "the source's", skip)
+	if err != nil {
+		return nil, err
 	}
 	partitions := map[string]int32{}
 	for _, t := range s.topics {
 		partitions[t.name] = int32(len(t.partitions))
 	}
-	for _, l := range listed.Sorted() {
-		if slices.Contains(skip, l.Group) {
-			continue
-		}
-		g := group{name: l.Group, kind: l.GroupType, running: l.State != "Empty" && l.State != "Dead"}
-		if g.offsets, err = im.fetchOffsets(ctx, im.opts.Source, &g); err != nil {
-			return nil, fmt.Errorf("fetch the offsets of the source's group %q: %w", g.name, err)
-		}
-		if g.running && l.ProtocolType == "consumer" && len(g.offsets.Sorted()) == 0 {
+	for _, g := range listed {
+		if g.running && g.protocolType == "consumer" && len(g.offsets.Sorted()) == 0 {
 			im.warn(fmt.Sprintf("group %q has members in the source, but no committed offsets: in Zue, "+
 				"it starts where auto.offset.reset says", g.name))
 		}
@@ -54,12 +49,36 @@ func (im *Importer) groups(ctx context.Context, s *snapshot, skip []string) (gro
 	return groups, nil
 }
 
+// listGroups returns the groups of a cluster with all their offsets, sorted by name. It omits the groups in skip.
+// whose names the cluster in errors.
+func (im *Importer) listGroups(
+	ctx context.Context, cluster *kgo.Client, whose string, skip []string,
+) (groups []group, err error) {
+	limited, cancel := context.WithTimeout(ctx, im.opts.Timeout)
+	defer cancel()
+	listed, err := kadm.NewClient(cluster).ListGroups(limited)
+	if err := cmp.Or(err, checkCoordinators(limited, cluster)); err != nil {
+		return nil, fmt.Errorf("list %s groups: %w", whose, err)
+	}
+	for _, l := range listed.Sorted() {
+		if l.Group == checkpointGroup || slices.Contains(skip, l.Group) {
+			continue
+		}
+		g := group{name: l.Group, kind: l.GroupType, protocolType: l.ProtocolType}
+		g.running = l.State != "Empty" && l.State != "Dead"
+		if g.offsets, err = im.fetchOffsets(ctx, cluster, &g); err != nil {
+			return nil, fmt.Errorf("fetch the offsets of %s group %q: %w", whose, g.name, err)
+		}
+		groups = append(groups, g)
+	}
+	return groups, nil
+}
+
 // fetchOffsets returns the offsets of a group in a cluster. They have no leader epochs, which mean nothing in another
 // cluster.
 func (im *Importer) fetchOffsets(ctx context.Context, cluster *kgo.Client, g *group) (offsets kadm.Offsets, err error) {
 	ctx, cancel := context.WithTimeout(ctx, im.opts.Timeout)
 	defer cancel()
-	const noLeaderEpoch = -1
 	if g.shared() {
 		all, failed := kadm.NewClient(cluster).DescribeShareGroupOffsets(ctx, g.name)
 		response := all[g.name]
@@ -68,7 +87,7 @@ func (im *Importer) fetchOffsets(ctx context.Context, cluster *kgo.Client, g *gr
 		}
 		err = cmp.Or(failed, response.Err, response.Offsets.Error())
 	} else {
-		responses, failed := kadm.NewClient(cluster).FetchOffsets(kadm.RequireStable(ctx), g.name)
+		responses, failed := kadm.NewClient(cluster).FetchOffsets(ctx, g.name)
 		for _, o := range responses.Sorted() {
 			o.LeaderEpoch = noLeaderEpoch
 			offsets.Add(o.Offset)
@@ -112,17 +131,21 @@ func (im *Importer) checkStopped(ctx context.Context, s *snapshot, groups []grou
 // commit copies a group's offsets for the imported topics to Zue, replacing any that it has there. topics must be
 // sorted.
 func (im *Importer) commit(ctx context.Context, g *group, topics []string) error {
-	present, err := im.fetchOffsets(ctx, im.opts.ZueKafka, g)
+	present, err := im.fetchOffsets(kadm.RequireStable(ctx), im.opts.ZueKafka, g)
 	present.KeepFunc(func(o kadm.Offset) bool {
 		_, imported := slices.BinarySearch(topics, o.Topic)
 		return imported
 	})
 	if err == nil && !slices.Equal(present.Sorted(), g.offsets.Sorted()) {
-		err = im.replaceOffsets(ctx, g, present.TopicsSet())
+		// Delete only what is not overwritten, so that an interruption cannot leave the group without offsets.
+		present.DeleteFunc(func(o kadm.Offset) bool {
+			_, overwritten := g.offsets.Lookup(o.Topic, o.Partition)
+			return overwritten
+		})
+		err = im.changeOffsets(ctx, g, present.TopicsSet())
 	}
 	switch {
-	case errors.Is(err, kerr.UnknownMemberID), errors.Is(err, kerr.NonEmptyGroup),
-		errors.Is(err, kerr.GroupSubscribedToTopic):
+	case hasMembers(err):
 		return fmt.Errorf("group %q has members in Zue: stop them, or keep their offsets with --skip-group %q",
 			g.name, g.name)
 	case err != nil:
@@ -131,8 +154,16 @@ func (im *Importer) commit(ctx context.Context, g *group, topics []string) error
 	return nil
 }
 
-// replaceOffsets deletes the group's committed offsets for oldPartitions in Zue, and then commits g.offsets there.
-func (im *Importer) replaceOffsets(ctx context.Context, g *group, oldPartitions kadm.TopicsSet) error {
+// hasMembers reports whether Zue has refused to change a group's offsets because the group has members.
+func hasMembers(err error) bool {
+	return errors.Is(err, kerr.UnknownMemberID) ||
+		errors.Is(err, kerr.NonEmptyGroup) ||
+		errors.Is(err, kerr.GroupSubscribedToTopic)
+}
+
+// changeOffsets deletes the group's committed offsets for oldPartitions in Zue, and then commits g.offsets there.
+// Either may be empty.
+func (im *Importer) changeOffsets(ctx context.Context, g *group, oldPartitions kadm.TopicsSet) error {
 	ctx, cancel := context.WithTimeout(ctx, im.opts.Timeout)
 	defer cancel()
 	zue := kadm.NewClient(im.opts.ZueKafka)
@@ -140,6 +171,9 @@ func (im *Importer) replaceOffsets(ctx context.Context, g *group, oldPartitions 
 		if err := deleteOffsets(ctx, zue, g, oldPartitions); err != nil {
 			return err
 		}
+	}
+	if len(g.offsets) == 0 {
+		return nil
 	}
 	if !g.shared() {
 		return zue.CommitAllOffsets(ctx, g.name, g.offsets)

@@ -4,8 +4,8 @@
 // [Importer.Plan] is a dry run, [Importer.Run] copies records while the source is in use, and [Importer.Finish]
 // verifies the copy, copies committed offsets and ACLs, and opens the topics for appends.
 //
-// The importer saves no state. It works in rounds, each of which takes a snapshot of the topics and offsets of both
-// clusters, and continues at the end offsets in Zue. docs/internals/import.md describes the design.
+// The importer needs no saved state to continue. It works in rounds, each of which takes a snapshot of the topics and
+// offsets of both clusters, and continues at the end offsets in Zue. docs/internals/import.md describes the design.
 package importer
 
 import (
@@ -31,9 +31,11 @@ func (s Selection) Has(topic string) bool {
 	return (s.Topics == nil || s.Topics.MatchString(topic)) && (s.Exclude == nil || !s.Exclude.MatchString(topic))
 }
 
-// Options configures an [Importer]. Only Selection, BytesPerSecond and the fields about schemas are optional.
+// Options configures an [Importer]. Only Brokers, Selection, BytesPerSecond and the fields about schemas are optional.
 type Options struct {
 	Source *kgo.Client
+	// Brokers has addresses of the source, at which [Importer.FinishWithoutSource] checks that it is down.
+	Brokers []string
 	// Zue and ZueKafka connect to the target cluster as an administrator, with Zue's protocol and with Kafka's.
 	Zue      *client.Client
 	ZueKafka *kgo.Client

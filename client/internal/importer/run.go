@@ -33,13 +33,24 @@ const (
 	settingsTime = time.Minute
 )
 
-// Run copies the committed records of the selected topics until it has caught up with the source. With follow, it keeps
-// copying until ctx is canceled.
+// RunOptions configures [Importer.Run].
+type RunOptions struct {
+	// Follow keeps copying until the context is canceled.
+	Follow bool
+	// SkipGroups has groups whose offsets are not copied.
+	SkipGroups []string
+
+	skipAllGroups bool // set by Finish, which copies the final offsets itself
+}
+
+// Run copies the committed records of the selected topics until it has caught up with the source. It also copies the
+// offsets of groups provisionally, but a failure to do so is only a warning.
 //
-// Run retries temporary failures until it has made no progress for Options.Timeout, or indefinitely with follow. A
+// Run retries temporary failures until it has made no progress for Options.Timeout, or indefinitely with o.Follow. A
 // topic that cannot be imported causes a warning and an error at the end, but does not stop the other topics.
-func (im *Importer) Run(ctx context.Context, follow bool) error {
+func (im *Importer) Run(ctx context.Context, o RunOptions) error {
 	lastProgress, lastSettingsCopy := time.Now(), time.Now()
+	var schedule groupsSchedule
 	for {
 		if time.Since(lastSettingsCopy) > settingsTime {
 			// Make the next round copy the topics' settings again, and retry the suspended topics.
@@ -48,12 +59,12 @@ func (im *Importer) Run(ctx context.Context, follow bool) error {
 			clear(im.suspended) // needs no lock, because no goroutine is copying between rounds
 		}
 		before := im.Progress()
-		s, complete, err := im.copyRound(ctx)
+		s, complete, err := im.copyRoundAndGroups(ctx, o, &schedule)
 		copiedSome := im.bytes.Load() > before.Bytes || im.schemas.Load() > before.Schemas
 		if err == nil || errors.Is(err, errOvertaken) || copiedSome {
 			lastProgress = time.Now()
 		}
-		stuck := err != nil && !follow && time.Since(lastProgress) > im.opts.Timeout
+		stuck := err != nil && !o.Follow && time.Since(lastProgress) > im.opts.Timeout
 		switch {
 		case ctx.Err() != nil:
 			return ctx.Err()
@@ -67,7 +78,7 @@ func (im *Importer) Run(ctx context.Context, follow bool) error {
 			im.warn(fmt.Sprintf("retrying: %v", err))
 		case !complete:
 			continue
-		case !follow:
+		case !o.Follow:
 			return cmp.Or(im.reportConflicts(s), im.checkSelection(s))
 		case im.checkSelection(s) != nil:
 			im.warn(im.checkSelection(s).Error())
@@ -97,6 +108,38 @@ func isPermanent(err error) bool {
 func refusedWith(err error, codes ...wire.Code) bool {
 	refused, ok := errors.AsType[*wire.Error](err)
 	return ok && slices.Contains(codes, refused.Code)
+}
+
+// copyRoundAndGroups is like copyRound. If it is due, it also copies the offsets of groups. It then saves a checkpoint,
+// as it does after a round that has left records behind.
+func (im *Importer) copyRoundAndGroups(
+	ctx context.Context, o RunOptions, schedule *groupsSchedule,
+) (s *snapshot, complete bool, err error) {
+	due := !o.Follow || time.Since(schedule.copiedAt) > groupsTime // without o.Follow, any round may be the last
+	withGroups := due && !o.skipAllGroups
+	// Read the groups before the records. An application commits its input after it has written its output, so Zue
+	// then has the output for all input that the copied offsets cover.
+	var groups *groupReading
+	var groupsErr error
+	if withGroups {
+		groups, groupsErr = im.readGroups(ctx, o.SkipGroups)
+	}
+	s, complete, err = im.copyRound(ctx)
+	if s == nil || ctx.Err() != nil {
+		return s, complete, err
+	}
+	if withGroups {
+		schedule.advance(groups)
+	}
+	if groupsErr != nil {
+		im.warn(fmt.Sprintf("cannot copy the offsets of groups now: %v", groupsErr))
+	}
+	if withGroups || !complete || err != nil {
+		if err := im.saveCheckpoint(ctx, s, groups); err != nil && ctx.Err() == nil {
+			im.warn(fmt.Sprintf("cannot save how far the import is: %v", err))
+		}
+	}
+	return s, complete, err
 }
 
 // copyRound takes a snapshot of both clusters' topics and offsets, and copies the records that the source had at that

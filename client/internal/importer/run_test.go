@@ -6,7 +6,6 @@ import (
 	"io"
 	"net"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -57,7 +56,7 @@ func TestCoordinatorIsDown(t *testing.T) {
 		}))
 		require.NoError(t, err)
 		defer c.Close()
-		return (&source{Client: c, timeout: time.Minute}).checkCoordinators(t.Context())
+		return checkCoordinators(t.Context(), c)
 	}
 	require.NoError(t, check(1))
 	require.ErrorContains(t, check(-1), "__consumer_offsets/3 has no leader")

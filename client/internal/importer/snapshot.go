@@ -8,6 +8,7 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
 
@@ -52,6 +53,7 @@ func (p *partition) fetchOffset() int64 { return max(p.logStart, p.zueEnd) }
 
 // snapshot holds the topics and offsets of the source cluster and of Zue, grouped by the state of their import.
 type snapshot struct {
+	takenAt    time.Time
 	topics     []*topic    // selected topics that are being imported, or can be; sorted by name
 	finished   []*topic    // selected topics whose import is finished; without the source's offsets
 	unselected []string    // the topics of the source that are not selected
@@ -108,7 +110,7 @@ func (im *Importer) takeSnapshot(ctx context.Context) (*snapshot, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := &snapshot{foreign: foreignTopics(copies, cluster)}
+	s := &snapshot{takenAt: time.Now(), foreign: foreignTopics(copies, cluster)}
 	var partitions []*sourcePartition
 	for _, original := range originals {
 		t := &topic{original, copies[original.name]}
@@ -195,10 +197,18 @@ func (s *snapshot) copiedPartitions() (pairs []*partition) {
 // unavailable returns an error if the offsets of any source partition could not be listed.
 func (s *snapshot) unavailable() error {
 	for _, t := range s.topics {
-		for _, p := range t.partitions {
-			if p.err != nil {
-				return fmt.Errorf("list the offsets of the source's %s: %w", p, p.err)
-			}
+		if err := t.unavailable(); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// unavailable returns an error if the offsets of any of the topic's partitions could not be listed.
+func (t *sourceTopic) unavailable() error {
+	for _, p := range t.partitions {
+		if p.err != nil {
+			return fmt.Errorf("list the offsets of the source's %s: %w", p, p.err)
 		}
 	}
 	return nil

@@ -130,10 +130,10 @@ func (s *source) refresh(ctx context.Context, p *sourcePartition) {
 }
 
 // checkCoordinators returns an error if a group coordinator is down, because ListGroups would silently omit its groups.
-func (s *source) checkCoordinators(ctx context.Context) error {
+func checkCoordinators(ctx context.Context, cluster *kgo.Client) error {
 	r := kmsg.NewPtrMetadataRequest()
 	r.Topics = []kmsg.MetadataRequestTopic{{Topic: new(wire.OffsetsTopic)}}
-	response, err := r.RequestWith(ctx, s)
+	response, err := r.RequestWith(ctx, cluster)
 	if err != nil {
 		return err
 	}

@@ -60,6 +60,10 @@ func (f *importFlags) addRate(cmd *cobra.Command) {
 	cmd.Flags().Var(cli.SizeFlag(&f.rate), "rate", "maximum bytes per second to read from the source; 0 means no limit")
 }
 
+func addSkipGroup(cmd *cobra.Command, groups *[]string) {
+	cmd.Flags().StringArrayVar(groups, "skip-group", nil, "do not copy the offsets of this `group`; can be repeated")
+}
+
 func (f *importFlags) selection() (s importer.Selection, err error) {
 	if s.Topics, err = wholeName("--topics", f.topics); err != nil {
 		return s, err
@@ -103,7 +107,10 @@ func (a *app) withImporter(
 		if err := f.registry.configure(ctx, &o, transport); err != nil {
 			return err
 		}
-		if o.Source, err = f.source.dial(ctx, a.Timeout); err != nil {
+		if o.Brokers, err = cli.ParseNodes("--from", f.source.Nodes); err != nil {
+			return err
+		}
+		if o.Source, err = f.source.dial(ctx, o.Brokers, a.Timeout); err != nil {
 			return err
 		}
 		defer o.Source.Close()
@@ -193,22 +200,26 @@ func section(heading string, lines []string) string {
 
 func (a *app) importRunCommand() *cobra.Command {
 	var f importFlags
-	var follow bool
+	var o importer.RunOptions
 	cmd := &cobra.Command{
 		Use:   "run --from <host:port>",
 		Short: "Copy the topics, while the source stays in use",
 		Long: `run creates the topics in Zue and copies their committed records, continuing where any earlier run stopped.
 Until you run "import finish", clients can read these topics but cannot append to them. Progress and lag are printed to
-standard error.`,
+standard error.
+
+run also copies the committed offsets of groups every 10 seconds, in case the source is lost before the import is
+finished. It does not overwrite offsets that a consumer has committed in Zue.`,
 		Example: `  zue-client import run --from kafka1:9092 --follow --rate 50MiB`,
 	}
-	cmd.Flags().BoolVarP(&follow, "follow", "F", false, "keep copying new records and topics until Ctrl-C")
+	cmd.Flags().BoolVarP(&o.Follow, "follow", "F", false, "keep copying new records and topics until Ctrl-C")
+	addSkipGroup(cmd, &o.SkipGroups)
 	f.addRate(cmd)
 	return a.withImporter(cmd, &f, func(ctx context.Context, im *importer.Importer) error {
 		stop := a.showImportProgress(im)
-		err := im.Run(ctx, follow)
+		err := im.Run(ctx, o)
 		stop()
-		if follow && errors.Is(err, context.Canceled) {
+		if o.Follow && errors.Is(err, context.Canceled) {
 			err = nil
 		}
 		return cmp.Or(err, a.Print(progressText(im.Progress())+"\n", im.Progress()))
@@ -266,8 +277,7 @@ without these flags, finish includes the topics that have been created in the so
 		"also copy groups that still consume from the source; they can get records twice")
 	cmd.Flags().BoolVar(&o.AllowExpired, "allow-expired", false,
 		"finish even if retention will then remove records that a group has not read")
-	cmd.Flags().StringArrayVar(&o.SkipGroups, "skip-group", nil,
-		"do not copy the offsets of this `group`; can be repeated")
+	addSkipGroup(cmd, &o.SkipGroups)
 	f.addRate(cmd)
 	return a.withImporter(cmd, &f, func(ctx context.Context, im *importer.Importer) error {
 		stop := a.showImportProgress(im)

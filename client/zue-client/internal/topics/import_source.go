@@ -39,13 +39,9 @@ func (s *kafkaSource) flags(f *pflag.FlagSet) {
 }
 
 // dial connects to the source Kafka cluster, and authenticates if --from-user is set.
-func (s *kafkaSource) dial(ctx context.Context, timeout time.Duration) (*kgo.Client, error) {
-	if len(s.Nodes) == 0 {
+func (s *kafkaSource) dial(ctx context.Context, brokers []string, timeout time.Duration) (*kgo.Client, error) {
+	if len(brokers) == 0 {
 		return nil, program.Usagef("missing: --from")
-	}
-	brokers, err := cli.ParseNodes("--from", s.Nodes)
-	if err != nil {
-		return nil, err
 	}
 	var auth cli.Auth
 	if err := auth.Read(ctx, s.Profile); err != nil {
