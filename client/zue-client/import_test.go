@@ -10,6 +10,7 @@ import (
 
 	"github.com/zue-log/zue/internal/program"
 	zueserver "github.com/zue-log/zue/server"
+	"github.com/zue-log/zue/server/zuetest"
 	"github.com/zue-log/zue/storage/bucket"
 	"github.com/zue-log/zue/tests/harness/tiered"
 )
@@ -80,6 +81,47 @@ func TestFinishRefusesToExpireUnreadRecords(t *testing.T) {
 	got = target("", finish+" --allow-expired")
 	require.Equal(t, exitOK, got.code, got.stderr)
 	require.Contains(t, got.stderr, `group "behind" has not read`)
+}
+
+func TestFinishWithoutSource(t *testing.T) {
+	t.Parallel()
+	cluster := zuetest.Start(t, zuetest.Topic("orders", 1))
+	_, sourcePort, err := net.SplitHostPort(cluster.Addrs()[0])
+	require.NoError(t, err)
+	port, _ := startServer(t)
+	source, target := runOn(t, sourcePort), runOn(t, port)
+	from := " --topics orders --from " + cluster.Addrs()[0] + " --from-registry " + cluster.SchemaRegistryURL()
+	const finish = "import finish --without-source"
+	fails := func(code int, line, message string) result {
+		t.Helper()
+		got := target("", line)
+		require.Equal(t, code, got.code, got.stderr)
+		require.Contains(t, got.stderr, message)
+		return got
+	}
+	require.Equal(t, exitOK, source("a\n", "produce orders").code)
+	require.Equal(t, ok("a\n"), source("", "consume orders --group billing"))
+	require.Equal(t, exitOK, source("b\n", "produce orders").code)
+	require.Equal(t, exitOK, source(`"int"`, "schema register numbers -").code)
+	fails(exitFailed, finish, "no selected topic is being imported")
+	require.Equal(t, exitOK, target("", "import run --timeout 1m"+from).code)
+
+	refused := fails(exitFailed, finish+" --json", "the source still accepts connections at "+cluster.Addrs()[0])
+	require.Regexp(t, `^{"finished":false,"topics":\["orders"\],"groups":\["billing"\],"copies":\[{"topic":"orders",`+
+		`"end_offsets":\[2\],"source_seen_at":"2[^"]+","lag":0,"groups_copied_at":"2[^"]+","skipped_groups":0}\],`+
+		`"not_checked":\["records `, refused.stdout)
+	cluster.Crash(1)
+	fails(program.ExitUsage, "import finish --allow-incomplete"+from, "need --without-source")
+	fails(exitFailed, "import finish --timeout 100ms"+from, finish)
+	fails(program.ExitUsage, "import abort", finish)
+
+	got := target("", finish)
+	require.Equal(t, exitOK, got.code, got.stderr)
+	require.Regexp(t, `(?s)\norders +2\S+Z +0 +2\S+Z +2\n.*- billing\n.*ACLs.*--mode READWRITE.*finished 1 topic`,
+		got.stdout)
+	require.Equal(t, exitOK, target("c\n", "produce orders").code)
+	require.Equal(t, ok("b\nc\n"), target("", "consume orders --group billing"))
+	require.Equal(t, ok("the import is already finished\n"), target("", finish))
 }
 
 func TestImportLowersLocalRetention(t *testing.T) {

@@ -383,6 +383,43 @@ func (m *move) requireSettings(topic string, want ...string) {
 	require.Subset(m.t, own, want)
 }
 
+// TestImportSurvivesSource kills Kafka while the import follows it, and finishes without it.
+func TestImportSurvivesSource(t *testing.T) {
+	m := newMove(t, newClusterOf(t, 1), nil)
+	m.create("orders", 1)
+	m.source.send(m.source.producer(), "orders", 0, 10)
+	follower := m.start("run", "--follow")
+	m.awaitCopy("orders")
+	var offsets kadm.Offsets
+	offsets.AddOffset("orders", 0, 7, -1)
+	m.source.eventually("a commit", func(ctx context.Context) error {
+		return m.source.admin.CommitAllOffsets(ctx, "shop", offsets)
+	})
+	harness.Eventually(t, "the copy of the group", func() error {
+		copied, err := m.zue.admin.FetchOffsets(oneCall(t), "shop")
+		if o, _ := copied.Lookup("orders", 0); o.At != 7 {
+			return fmt.Errorf("it has %v, with error %v", copied, err)
+		}
+		return nil
+	})
+	want := m.source.contents("orders")
+	m.fails("the source still accepts connections", "finish", "--without-source")
+
+	m.kafka.Stop()
+	m.fails("import finish --without-source", "finish")
+	r := harness.RunClient(t, nil, "import", "finish", "--without-source", "--nodes", m.zue.servers[0])
+	require.Zero(t, r.Code, "%s%s", r.Stdout, r.Stderr)
+	t.Log(r.Stdout)
+	require.Equal(t, want, m.zue.contents("orders"))
+	appended, err := m.zue.newClient().ProduceSync(oneCall(t), &kgo.Record{Topic: "orders"}).First()
+	require.NoError(t, err)
+	require.EqualValues(t, 10, appended.Offset)
+	first := m.zue.newClient(kgo.ConsumerGroup("shop"), kgo.ConsumeTopics("orders")).PollRecords(oneCall(t), 1)
+	require.NoError(t, first.Err())
+	require.EqualValues(t, 7, first.Records()[0].Offset)
+	require.NoError(t, follower.End(syscall.SIGINT), "%s", follower.Log)
+}
+
 // TestImportNoticesChanges changes the source behind the importer's back.
 func TestImportNoticesChanges(t *testing.T) {
 	m := newMove(t, newClusterOf(t, 1, "--clean-interval", "1s"), nil)

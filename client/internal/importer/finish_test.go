@@ -40,11 +40,14 @@ type move struct {
 	t           *testing.T
 	from, to    []string
 	source, zue *client.Client
+	killSource  func()
+	warnings    []string // of finishAlone
 }
 
 // beginMove returns when both topics are copied. Each has a record.
 func beginMove(t *testing.T) *move {
-	m := &move{t: t, from: zuetest.Start(t).Addrs(), to: zuetest.Start(t).Addrs()}
+	source := zuetest.Start(t)
+	m := &move{t: t, from: source.Addrs(), to: zuetest.Start(t).Addrs(), killSource: func() { source.Crash(1) }}
 	m.source, m.zue = m.dial(m.from), m.dial(m.to)
 	require.NoError(t, m.source.CreateTopics(t.Context(), 1, "a", "b"))
 	require.NoError(t, m.kafka(m.from).ProduceSync(t.Context(), &kgo.Record{Topic: "a"}, &kgo.Record{Topic: "b"}).FirstErr())
@@ -68,7 +71,7 @@ func (m *move) kafka(addresses []string, hooks ...kgo.Hook) *kgo.Client {
 
 func (m *move) importer(hooks ...kgo.Hook) *Importer {
 	return New(Options{
-		Source: m.kafka(m.from, hooks...), Zue: m.zue, ZueKafka: m.kafka(m.to),
+		Source: m.kafka(m.from, hooks...), Zue: m.zue, ZueKafka: m.kafka(m.to), Brokers: m.from,
 		Selection: Selection{Topics: regexp.MustCompile("^[ab]$")}, Timeout: time.Minute, Warn: func(message string) { m.t.Log(message) },
 	})
 }

@@ -2,7 +2,8 @@
 // committed offsets of groups stay valid. The importer only reads from the source.
 //
 // [Importer.Plan] is a dry run, [Importer.Run] copies records while the source is in use, and [Importer.Finish]
-// verifies the copy, copies committed offsets and ACLs, and opens the topics for appends.
+// verifies the copy, copies committed offsets and ACLs, and opens the topics for appends. If the source is lost
+// before that, [Importer.FinishWithoutSource] opens the topics as they are.
 //
 // The importer needs no saved state to continue. It works in rounds, each of which takes a snapshot of the topics and
 // offsets of both clusters, and continues at the end offsets in Zue. docs/internals/import.md describes the design.

@@ -3,7 +3,6 @@ package importer
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"strconv"
@@ -22,12 +21,17 @@ func (im *Importer) checkExpiring(ctx context.Context, s *snapshot, groups []gro
 	if err != nil {
 		return err
 	}
+	return im.refuseExpiring(lines, o.AllowExpired, "raise the retention in the source")
+}
+
+// refuseExpiring passes on the warnings about unread records that would expire. Unless that is allowed, it then returns
+// an error with the remedy.
+func (im *Importer) refuseExpiring(lines []string, allowed bool, remedy string) error {
 	for _, line := range lines {
 		im.warn(line)
 	}
-	if len(lines) > 0 && !o.AllowExpired {
-		return errors.New("unread records would expire: " +
-			"raise the retention in the source, let the groups catch up, or add --allow-expired")
+	if len(lines) > 0 && !allowed {
+		return fmt.Errorf("unread records would expire: %s, let the groups catch up, or add --allow-expired", remedy)
 	}
 	return nil
 }

@@ -92,14 +92,10 @@ func (a *app) withImporter(
 	f.registry.flags(cmd.Flags())
 	f.addSelection(cmd)
 	cmd.Args = cli.WantArgs()
-	cmd.RunE = a.OnServer(func(cmd *cobra.Command, s cli.Server, _ []string) (err error) {
+	cmd.RunE = a.OnServer(func(cmd *cobra.Command, s cli.Server, _ []string) error {
 		ctx := cmd.Context()
-		o := importer.Options{
-			BytesPerSecond: f.rate,
-			Timeout:        a.Timeout,
-			Warn:           func(message string) { a.Warn("%s", message) },
-		}
-		if o.Selection, err = f.selection(); err != nil {
+		o, err := a.importOptions(f)
+		if err != nil {
 			return err
 		}
 		transport := &http.Transport{Proxy: http.ProxyFromEnvironment, MaxIdleConnsPerHost: importer.Connections}
@@ -107,21 +103,15 @@ func (a *app) withImporter(
 		if err := f.registry.configure(ctx, &o, transport); err != nil {
 			return err
 		}
-		if o.Brokers, err = cli.ParseNodes("--from", f.source.Nodes); err != nil {
-			return err
-		}
 		if o.Source, err = f.source.dial(ctx, o.Brokers, a.Timeout); err != nil {
 			return err
 		}
 		defer o.Source.Close()
-		if o.Zue, err = a.Dial(ctx, s, client.Options{}); err != nil {
-			return fmt.Errorf("reach Zue at --nodes: %w", err)
-		}
-		defer o.Zue.Close()
-		if o.ZueKafka, err = a.DialKafka(a.Limit(ctx), s); err != nil {
+		closeZue, err := a.dialTarget(ctx, s, &o)
+		if err != nil {
 			return err
 		}
-		defer o.ZueKafka.Close()
+		defer closeZue()
 		im := importer.New(o)
 		if err := im.CheckClusters(ctx); err != nil {
 			return err
@@ -131,12 +121,40 @@ func (a *app) withImporter(
 		}
 		err = action(ctx, im)
 		if errors.As(err, new(*net.OpError)) && !errors.As(err, new(*client.OpError)) {
-			// Drop the error's type: it may come from Kafka, but the hints for network errors are about Zue.
-			return errors.New(err.Error())
+			return unreachableError(err.Error())
 		}
 		return err
 	})
 	return cmd
+}
+
+// importOptions returns the options for an importer, without its clients.
+func (a *app) importOptions(f *importFlags) (o importer.Options, err error) {
+	o = importer.Options{
+		BytesPerSecond: f.rate,
+		Timeout:        a.Timeout,
+		Warn:           func(message string) { a.Warn("%s", message) },
+	}
+	if o.Selection, err = f.selection(); err != nil {
+		return o, err
+	}
+	o.Brokers, err = cli.ParseNodes("--from", f.source.Nodes)
+	return o, err
+}
+
+// dialTarget connects o.Zue and o.ZueKafka, and returns a function that closes them.
+func (a *app) dialTarget(ctx context.Context, s cli.Server, o *importer.Options) (closeZue func(), err error) {
+	if o.Zue, err = a.Dial(ctx, s, client.Options{}); err != nil {
+		return nil, fmt.Errorf("reach Zue at --nodes: %w", err)
+	}
+	if o.ZueKafka, err = a.DialKafka(a.Limit(ctx), s); err != nil {
+		o.Zue.Close()
+		return nil, err
+	}
+	return func() {
+		o.ZueKafka.Close()
+		o.Zue.Close()
+	}, nil
 }
 
 func (a *app) importPlanCommand() *cobra.Command {
@@ -268,8 +286,12 @@ finish refuses to proceed if the source still receives records, has an open tran
 has not caught up. It also refuses if Zue's retention would remove records that a group has not read.
 
 Without --topics and --exclude, finish applies to all topics that are being imported. If "import run" was also used
-without these flags, finish includes the topics that have been created in the source since.`,
-		Example: `  zue-client import finish --from kafka1:9092`,
+without these flags, finish includes the topics that have been created in the source since.
+
+If the source is lost for good, --without-source opens the topics with the records and offsets that "import run" has
+copied, and lists what it could not check. It needs no flags for the source, and copies nothing even if you give them.`,
+		Example: `  zue-client import finish --from kafka1:9092
+  zue-client import finish --without-source`,
 	}
 	cmd.Flags().Var(cli.DurationFlag(&o.Quiet), "quiet-for", "require that the source gets no records for this long")
 	cmd.Flags().BoolVar(&o.SkipComparison, "skip-comparison", false, "compare only the last record of each partition")
@@ -279,7 +301,7 @@ without these flags, finish includes the topics that have been created in the so
 		"finish even if retention will then remove records that a group has not read")
 	addSkipGroup(cmd, &o.SkipGroups)
 	f.addRate(cmd)
-	return a.withImporter(cmd, &f, func(ctx context.Context, im *importer.Importer) error {
+	a.withImporter(cmd, &f, func(ctx context.Context, im *importer.Importer) error {
 		stop := a.showImportProgress(im)
 		done, err := im.Finish(ctx, o)
 		stop()
@@ -301,6 +323,8 @@ without these flags, finish includes the topics that have been created in the so
 			importer.Progress
 		}{done, p})
 	})
+	a.addWithoutSource(cmd, &f, &o)
+	return cmd
 }
 
 func (a *app) importAbortCommand() *cobra.Command {
@@ -311,7 +335,9 @@ func (a *app) importAbortCommand() *cobra.Command {
 		Short: "Delete the topics that are being imported",
 		Long: `abort deletes the topics that are being imported from Zue, with their records and committed offsets. It
 changes neither the source nor the topics whose import is finished. Stop "import run" first, because it would otherwise
-start the import again.`,
+start the import again.
+
+If the source is lost, Zue may have the only copy of the records. To keep them, use "import finish --without-source".`,
 		Example: `  zue-client import abort --topics orders`,
 		Args:    cli.WantArgs(),
 		RunE: a.OnServer(func(cmd *cobra.Command, s cli.Server, _ []string) error {
@@ -320,7 +346,8 @@ start the import again.`,
 				return err
 			}
 			if !yes && !progress.IsTerminal(a.Stdin) {
-				return program.Usagef("missing: --yes, because abort can ask only if standard input is a terminal")
+				return program.Usagef("missing: --yes, because abort can ask only if standard input is a terminal; %s",
+					lostSourceAdvice)
 			}
 			return a.abortImport(cmd.Context(), s, selection, yes)
 		}),
@@ -345,6 +372,9 @@ func (a *app) abortImport(ctx context.Context, s cli.Server, selection importer.
 		return !topics[name].Importing || !selection.Has(name)
 	})
 	count := units.Count(len(names), "topic")
+	if !yes && len(names) > 0 {
+		a.Warn("%s", lostSourceAdvice)
+	}
 	action := fmt.Sprintf("abort the import of %s, and delete the copies", count)
 	if err := a.Confirm(ctx, s, yes || len(names) == 0, action); err != nil {
 		return err

@@ -82,7 +82,11 @@ func (s *kafkaSource) dial(ctx context.Context, brokers []string, timeout time.D
 			err = errors.New("this listener has no SASL: leave out --from-user")
 		}
 		// The error is not wrapped, because it would then get hints about the flags for Zue.
-		return nil, fmt.Errorf("connect to the source at %s: %v", strings.Join(brokers, ","), err)
+		message := fmt.Sprintf("connect to the source at %s: %v", strings.Join(brokers, ","), err)
+		if sourceMayBeDown(err) {
+			return nil, unreachableError(message)
+		}
+		return nil, errors.New(message)
 	}
 	return c, nil
 }
