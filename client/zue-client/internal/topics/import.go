@@ -60,6 +60,10 @@ func (f *importFlags) addRate(cmd *cobra.Command) {
 	cmd.Flags().Var(cli.SizeFlag(&f.rate), "rate", "maximum bytes per second to read from the source; 0 means no limit")
 }
 
+func addSkipGroup(cmd *cobra.Command, groups *[]string) {
+	cmd.Flags().StringArrayVar(groups, "skip-group", nil, "do not copy the offsets of this `group`; can be repeated")
+}
+
 func (f *importFlags) selection() (s importer.Selection, err error) {
 	if s.Topics, err = wholeName("--topics", f.topics); err != nil {
 		return s, err
@@ -88,14 +92,10 @@ func (a *app) withImporter(
 	f.registry.flags(cmd.Flags())
 	f.addSelection(cmd)
 	cmd.Args = cli.WantArgs()
-	cmd.RunE = a.OnServer(func(cmd *cobra.Command, s cli.Server, _ []string) (err error) {
+	cmd.RunE = a.OnServer(func(cmd *cobra.Command, s cli.Server, _ []string) error {
 		ctx := cmd.Context()
-		o := importer.Options{
-			BytesPerSecond: f.rate,
-			Timeout:        a.Timeout,
-			Warn:           func(message string) { a.Warn("%s", message) },
-		}
-		if o.Selection, err = f.selection(); err != nil {
+		o, err := a.importOptions(f)
+		if err != nil {
 			return err
 		}
 		transport := &http.Transport{Proxy: http.ProxyFromEnvironment, MaxIdleConnsPerHost: importer.Connections}
@@ -103,18 +103,15 @@ func (a *app) withImporter(
 		if err := f.registry.configure(ctx, &o, transport); err != nil {
 			return err
 		}
-		if o.Source, err = f.source.dial(ctx, a.Timeout); err != nil {
+		if o.Source, err = f.source.dial(ctx, o.Brokers, a.Timeout); err != nil {
 			return err
 		}
 		defer o.Source.Close()
-		if o.Zue, err = a.Dial(ctx, s, client.Options{}); err != nil {
-			return fmt.Errorf("reach Zue at --nodes: %w", err)
-		}
-		defer o.Zue.Close()
-		if o.ZueKafka, err = a.DialKafka(a.Limit(ctx), s); err != nil {
+		closeZue, err := a.dialTarget(ctx, s, &o)
+		if err != nil {
 			return err
 		}
-		defer o.ZueKafka.Close()
+		defer closeZue()
 		im := importer.New(o)
 		if err := im.CheckClusters(ctx); err != nil {
 			return err
@@ -124,12 +121,40 @@ func (a *app) withImporter(
 		}
 		err = action(ctx, im)
 		if errors.As(err, new(*net.OpError)) && !errors.As(err, new(*client.OpError)) {
-			// Drop the error's type: it may come from Kafka, but the hints for network errors are about Zue.
-			return errors.New(err.Error())
+			return unreachableError(err.Error())
 		}
 		return err
 	})
 	return cmd
+}
+
+// importOptions returns the options for an importer, without its clients.
+func (a *app) importOptions(f *importFlags) (o importer.Options, err error) {
+	o = importer.Options{
+		BytesPerSecond: f.rate,
+		Timeout:        a.Timeout,
+		Warn:           func(message string) { a.Warn("%s", message) },
+	}
+	if o.Selection, err = f.selection(); err != nil {
+		return o, err
+	}
+	o.Brokers, err = cli.ParseNodes("--from", f.source.Nodes)
+	return o, err
+}
+
+// dialTarget connects o.Zue and o.ZueKafka, and returns a function that closes them.
+func (a *app) dialTarget(ctx context.Context, s cli.Server, o *importer.Options) (closeZue func(), err error) {
+	if o.Zue, err = a.Dial(ctx, s, client.Options{}); err != nil {
+		return nil, fmt.Errorf("reach Zue at --nodes: %w", err)
+	}
+	if o.ZueKafka, err = a.DialKafka(a.Limit(ctx), s); err != nil {
+		o.Zue.Close()
+		return nil, err
+	}
+	return func() {
+		o.ZueKafka.Close()
+		o.Zue.Close()
+	}, nil
 }
 
 func (a *app) importPlanCommand() *cobra.Command {
@@ -193,22 +218,26 @@ func section(heading string, lines []string) string {
 
 func (a *app) importRunCommand() *cobra.Command {
 	var f importFlags
-	var follow bool
+	var o importer.RunOptions
 	cmd := &cobra.Command{
 		Use:   "run --from <host:port>",
 		Short: "Copy the topics, while the source stays in use",
 		Long: `run creates the topics in Zue and copies their committed records, continuing where any earlier run stopped.
 Until you run "import finish", clients can read these topics but cannot append to them. Progress and lag are printed to
-standard error.`,
+standard error.
+
+run also copies the committed offsets of groups every 10 seconds, in case the source is lost before the import is
+finished. It does not overwrite offsets that a consumer has committed in Zue.`,
 		Example: `  zue-client import run --from kafka1:9092 --follow --rate 50MiB`,
 	}
-	cmd.Flags().BoolVarP(&follow, "follow", "F", false, "keep copying new records and topics until Ctrl-C")
+	cmd.Flags().BoolVarP(&o.Follow, "follow", "F", false, "keep copying new records and topics until Ctrl-C")
+	addSkipGroup(cmd, &o.SkipGroups)
 	f.addRate(cmd)
 	return a.withImporter(cmd, &f, func(ctx context.Context, im *importer.Importer) error {
 		stop := a.showImportProgress(im)
-		err := im.Run(ctx, follow)
+		err := im.Run(ctx, o)
 		stop()
-		if follow && errors.Is(err, context.Canceled) {
+		if o.Follow && errors.Is(err, context.Canceled) {
 			err = nil
 		}
 		return cmp.Or(err, a.Print(progressText(im.Progress())+"\n", im.Progress()))
@@ -257,8 +286,12 @@ finish refuses to proceed if the source still receives records, has an open tran
 has not caught up. It also refuses if Zue's retention would remove records that a group has not read.
 
 Without --topics and --exclude, finish applies to all topics that are being imported. If "import run" was also used
-without these flags, finish includes the topics that have been created in the source since.`,
-		Example: `  zue-client import finish --from kafka1:9092`,
+without these flags, finish includes the topics that have been created in the source since.
+
+If the source is lost for good, --without-source opens the topics with the records and offsets that "import run" has
+copied, and lists what it could not check. It needs no flags for the source, and copies nothing even if you give them.`,
+		Example: `  zue-client import finish --from kafka1:9092
+  zue-client import finish --without-source`,
 	}
 	cmd.Flags().Var(cli.DurationFlag(&o.Quiet), "quiet-for", "require that the source gets no records for this long")
 	cmd.Flags().BoolVar(&o.SkipComparison, "skip-comparison", false, "compare only the last record of each partition")
@@ -266,10 +299,9 @@ without these flags, finish includes the topics that have been created in the so
 		"also copy groups that still consume from the source; they can get records twice")
 	cmd.Flags().BoolVar(&o.AllowExpired, "allow-expired", false,
 		"finish even if retention will then remove records that a group has not read")
-	cmd.Flags().StringArrayVar(&o.SkipGroups, "skip-group", nil,
-		"do not copy the offsets of this `group`; can be repeated")
+	addSkipGroup(cmd, &o.SkipGroups)
 	f.addRate(cmd)
-	return a.withImporter(cmd, &f, func(ctx context.Context, im *importer.Importer) error {
+	a.withImporter(cmd, &f, func(ctx context.Context, im *importer.Importer) error {
 		stop := a.showImportProgress(im)
 		done, err := im.Finish(ctx, o)
 		stop()
@@ -291,6 +323,8 @@ without these flags, finish includes the topics that have been created in the so
 			importer.Progress
 		}{done, p})
 	})
+	a.addWithoutSource(cmd, &f, &o)
+	return cmd
 }
 
 func (a *app) importAbortCommand() *cobra.Command {
@@ -301,7 +335,9 @@ func (a *app) importAbortCommand() *cobra.Command {
 		Short: "Delete the topics that are being imported",
 		Long: `abort deletes the topics that are being imported from Zue, with their records and committed offsets. It
 changes neither the source nor the topics whose import is finished. Stop "import run" first, because it would otherwise
-start the import again.`,
+start the import again.
+
+If the source is lost, Zue may have the only copy of the records. To keep them, use "import finish --without-source".`,
 		Example: `  zue-client import abort --topics orders`,
 		Args:    cli.WantArgs(),
 		RunE: a.OnServer(func(cmd *cobra.Command, s cli.Server, _ []string) error {
@@ -310,7 +346,8 @@ start the import again.`,
 				return err
 			}
 			if !yes && !progress.IsTerminal(a.Stdin) {
-				return program.Usagef("missing: --yes, because abort can ask only if standard input is a terminal")
+				return program.Usagef("missing: --yes, because abort can ask only if standard input is a terminal; %s",
+					lostSourceAdvice)
 			}
 			return a.abortImport(cmd.Context(), s, selection, yes)
 		}),
@@ -335,6 +372,9 @@ func (a *app) abortImport(ctx context.Context, s cli.Server, selection importer.
 		return !topics[name].Importing || !selection.Has(name)
 	})
 	count := units.Count(len(names), "topic")
+	if !yes && len(names) > 0 {
+		a.Warn("%s", lostSourceAdvice)
+	}
 	action := fmt.Sprintf("abort the import of %s, and delete the copies", count)
 	if err := a.Confirm(ctx, s, yes || len(names) == 0, action); err != nil {
 		return err
