@@ -46,18 +46,19 @@ const unprotectedWarning = "this server listens beyond loopback and has no users
 // its log, or is promoted, stops its instance and starts a new one.
 //
 // The components are listed in the order in which they start. Each uses only those before it, except for the callbacks
-// of cluster, which are not called until conns has started.
+// of cluster, which wait for users, or are not called until conns has started.
 type instance struct {
-	member  *Member
-	log     *storage.Log
-	cluster *cluster.Cluster
-	node    *replication.Node
-	users   *auth.Store
-	sso     *oidc.Provider // nil: single sign-on is off
-	broker  *broker.Broker
-	groups  *coordinator.Coordinator
-	web     *web.Server // nil: HTTP is off
-	conns   *conn.Server
+	member   *Member
+	log      *storage.Log
+	cluster  *cluster.Cluster
+	node     *replication.Node
+	users    *auth.Store
+	hasUsers chan struct{}  // closed when users is set, and knows whether clients must authenticate
+	sso      *oidc.Provider // nil: single sign-on is off
+	broker   *broker.Broker
+	groups   *coordinator.Coordinator
+	web      *web.Server // nil: HTTP is off
+	conns    *conn.Server
 
 	settingUp    atomic.Bool            // the users and topics of MemberOptions.Setup are still being created
 	setupWarning atomic.Pointer[string] // why the setup has failed; nil: it has not
@@ -88,7 +89,7 @@ func (m *Member) startInstance(log *storage.Log) (*instance, error) {
 		return nil, errors.Join(err, log.Close())
 	}
 	m.saveBucketLocation()
-	in := &instance{member: m, log: log, promoting: make(chan promotion, 1)}
+	in := &instance{member: m, log: log, hasUsers: make(chan struct{}), promoting: make(chan promotion, 1)}
 	if err := in.startNode(); err != nil {
 		return nil, errors.Join(err, log.Close())
 	}
@@ -141,7 +142,10 @@ func (in *instance) startNode() error {
 		Self: o.Self, Conf: &o.Conf, Dir: o.Dir, Identity: identity, Join: o.Join, Keys: m.keys,
 		Announcement:  transport.Announcement{Address: o.Advertise, External: o.ExternalAdvertise, Rack: o.Rack},
 		InSyncChanges: &m.inSyncChanges, Logger: m.logger,
-		Trust:          func() error { return in.users.CheckSecret() },
+		Trust: func() error {
+			<-in.hasUsers // a node that this one has dialed can respond before the instance is complete
+			return in.users.CheckSecret()
+		},
 		Admitted:       func(c net.Conn) { in.conns.Admit(c) },
 		ServeForwarded: func(request []byte) []byte { return in.broker.ServeForwarded(request) },
 	})
@@ -329,6 +333,7 @@ func (in *instance) serve() {
 		o.test.tune(&brokerOptions)
 	}
 	in.startSSO(brokerOptions.Limits.Stopping)
+	close(in.hasUsers)
 	in.broker = broker.New(brokerOptions)
 	broker.Handle(in.broker, api.ListClients, in.listClients)
 	broker.Handle(in.broker, api.Promote, in.requestPromotion)

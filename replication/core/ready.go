@@ -71,7 +71,11 @@ func (c *Core) askForVotes(votes []*pb.Message) {
 // requests fail, except that appends which are already in the log wait briefly for the next leader to commit them.
 func (c *Core) updateLeadership() {
 	s := c.rawNode.BasicStatus()
+	hasNewLeader := c.leader != PeerID(s.Lead)
 	c.leader = PeerID(s.Lead)
+	if hasNewLeader && c.state.phase == phaseJoining {
+		c.reportNow() // the leader makes this node a voter only when it knows which format levels the node supports
+	}
 	role, term := s.RaftState, s.GetTerm()
 	if role == c.role && term == c.term {
 		return
