@@ -195,17 +195,12 @@ func (m *Member) keepLog(l core.CompleteLog) error {
 	if err != nil {
 		return err
 	}
-	kept := rebuild.KeptPath(dir, l)
-	if rebuild.Kept(vfs.OS{}, dir, l.Cluster).CommitIndex >= l.CommitIndex {
-		kept = rebuild.ObsoletePath(dir) // an earlier log is even longer
-	}
-	err = errors.Join(rebuild.PruneKept(vfs.OS{}, dir, core.CompleteLog{Cluster: l.Cluster}),
-		swapForEmpty(dir, kept, contents.identity))
-	if err != nil {
-		return fmt.Errorf("move the standby's log to %s: %w; correct that, and start the node again", kept, err)
+	empty := func(stagingDir string) error { return createEmptyLog(dir, stagingDir, contents.identity) }
+	if err := rebuild.Keep(vfs.OS{}, dir, l, empty); err != nil {
+		return fmt.Errorf("set the standby's log aside: %w; correct that, and start the node again", err)
 	}
 	m.logger.Warn("this standby is too far behind, and copies the log again; it keeps the old one until then",
-		"node", m.opts.Self, "moved_to", kept)
+		"node", m.opts.Self, "kept", rebuild.KeptPath(dir, rebuild.Kept(vfs.OS{}, dir, l.Cluster)))
 	return nil
 }
 

@@ -194,10 +194,10 @@ func New(cfg Config) (*Core, error) {
 	return c, c.err
 }
 
-// mayHaveUntrackedAborts reports whether the log may still have batches of aborted transactions that the
+// mayHaveUntrackedAborts reports whether the only voter's log may still have batches of aborted transactions that the
 // catalog no longer lists as aborted. Consumers would take such batches for committed.
 func (c *Core) mayHaveUntrackedAborts() bool {
-	// This includes what uncommitted entries drop from the list, because the only voter or a promotion commits them.
+	// This includes what uncommitted entries drop from the list, because the only voter will commit them all.
 	forgottenUpTo := c.catalog.AbortsForgottenUpTo()
 	return c.watermarks.HasForgottenAborts(watermark.View{AbortsForgottenUpTo: forgottenUpTo})
 }

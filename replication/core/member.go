@@ -344,6 +344,9 @@ func (c *Core) tickLeader() {
 		if awaitsSnapshot && c.ticks-c.membership.peer(p).snapshotSentTick >= uint64(c.cfg.ElectionTicks) {
 			stuck = p // the snapshot may have been lost
 		}
+		if c.state.nodeList.isStandby(p.Node()) {
+			c.noteProgress(p, pr.Match)
+		}
 	})
 	if stuck != 0 {
 		c.rawNode.ReportSnapshot(uint64(stuck), raft.SnapshotFailure)

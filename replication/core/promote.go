@@ -51,7 +51,10 @@ func (e *RecopyError) Error() string {
 // from it. topics is the log's catalog, and cleaned says how far it has been cleaned.
 func completeLog(st *state, cleaned watermark.State, topics *catalog.Reader, commitIndex uint64) CompleteLog {
 	// Records may be missing from the segments because of the entries up to CleanedAsOf and TieredUpTo.
-	requiredIndex := max(st.nodeList.index, cleaned.CleanedAsOf, cleaned.TieredUpTo)
+	requiredIndex := max(st.joinedListIndex, cleaned.CleanedAsOf, cleaned.TieredUpTo)
+	if planted.Bug("incomplete log promoted") {
+		requiredIndex = 0
+	}
 	hasMetadata := topics.FullyLoaded() && !topics.Watermarks().ForgotAbortsAfter(cleaned.AbortsPurgedUpTo)
 	if st.inStateTransfer() || commitIndex < requiredIndex || !hasMetadata {
 		return CompleteLog{}
@@ -73,7 +76,10 @@ func (c *Core) durablyCompleteLog() CompleteLog {
 // stopsToKeepLog is called before the node gives up its log. If the node is a standby and the log is complete, it fails
 // the core with a [*RecopyError], and returns true.
 func (c *Core) stopsToKeepLog() bool {
-	if !c.isStandby() || planted.Bug("standby discards its log") {
+	if planted.Bug("standby discards its log") {
+		return false
+	}
+	if !c.isStandby() {
 		return false
 	}
 	complete := completeLog(&c.state, c.watermarks.Current(), c.catalog.Reader(), c.visibleIndex)
@@ -82,6 +88,13 @@ func (c *Core) stopsToKeepLog() bool {
 	}
 	c.fail(&RecopyError{complete})
 	return true
+}
+
+// forgetsUnpurgedAborts reports whether the newest entries, once they are stored, could make the log unfit for a
+// promotion, because batches of aborted transactions would look committed. The removal of such batches counts only if
+// it is saved, because nobody could tell otherwise after a power failure.
+func (c *Core) forgetsUnpurgedAborts() bool {
+	return c.catalog.AbortsForgottenUpTo() > c.watermarks.Durable().AbortsPurgedUpTo
 }
 
 // mayBePromoted reports whether the node with this state is a standby, or a node of either site during a switch, when
@@ -104,7 +117,10 @@ func (c *Core) CheckPromotion(mode catalog.PromotionMode) (CompleteLog, error) {
 	}
 	// After a start, leaderHeardTick is 0, so a leader has the same time to get in touch.
 	leaderAlive := c.leads() || c.ticks-c.leaderHeardTick <= c.slowStepTicks()
-	if leaderAlive && !isDrill && !planted.Bug("promotion beside a leader") {
+	if planted.Bug("promotion beside a leader") {
+		leaderAlive = false
+	}
+	if leaderAlive && !isDrill {
 		return CompleteLog{}, ErrLeaderAlive
 	}
 	return completeLog(&c.state, c.watermarks.Current(), c.catalog.Reader(), c.visibleIndex), nil
@@ -135,12 +151,11 @@ func Promote(log *storage.Log, mode catalog.PromotionMode, rng *rand.Rand, now t
 	}
 	last := log.LastPosition()
 	st.commit = min(knownCommitIndex(log, &st), last.Index)
-	topics, err := replayAll(log)
+	topics, _, err := replayAll(log, st.commit)
 	if err != nil {
 		return err
 	}
-	isComplete := completeLog(&st, st.watermarks, topics.Reader(), st.commit) != CompleteLog{}
-	if !isComplete && !planted.Bug("incomplete log promoted") {
+	if completeLog(&st, st.watermarks, topics.Reader(), st.commit) == (CompleteLog{}) {
 		return ErrIncompleteLog
 	}
 	// After a crash, the promotion continues from lastIndex, so the entries up to there must not be lost.
@@ -166,17 +181,26 @@ func knownCommitIndex(log *storage.Log, st *state) uint64 {
 	return st.commit
 }
 
-// replayAll returns the catalog after all entries of a log, as if they were committed.
-func replayAll(log *storage.Log) (*catalog.Catalog, error) {
-	topics := catalog.New(DefaultMaxPartitions, catalog.DefaultPolicy)
+// replayAll returns the catalog after all entries of a log, as if they were committed. It also returns the time of the
+// last clock entry up to commitIndex, or 0. A later one may come from a deposed leader, whose successor had already
+// acknowledged other records by then.
+func replayAll(log *storage.Log, commitIndex uint64) (topics *catalog.Catalog, committedMillis int64, err error) {
+	topics = catalog.New(DefaultMaxPartitions, catalog.DefaultPolicy)
 	topics.Reset(replayStart(log))
-	for last := log.LastPosition().Index; topics.NextIndex() <= last; {
-		if err := replayChunk(log, topics, last); err != nil {
-			return nil, fmt.Errorf("load the catalog: %w", err)
+	replayUpTo := func(last uint64) error {
+		for topics.NextIndex() <= last {
+			if err := replayChunk(log, topics, last); err != nil {
+				return fmt.Errorf("load the catalog: %w", err)
+			}
+			topics.Commit(last)
 		}
-		topics.Commit(last)
+		return nil
 	}
-	return topics, nil
+	if err := replayUpTo(commitIndex); err != nil {
+		return nil, 0, err
+	}
+	committedMillis, _ = topics.Reader().Clock().Time()
+	return topics, max(committedMillis, 0), replayUpTo(log.LastPosition().Index)
 }
 
 // ResumePromotion finishes a call of [Promote] that a crash or an error has interrupted, and otherwise does nothing.
@@ -204,16 +228,18 @@ func beginNewCluster(log *storage.Log, old *state, rng *rand.Rand, now time.Time
 		return state{}, err
 	}
 	last := log.LastPosition()
-	topics, err := replayAll(log)
+	topics, committedMillis, err := replayAll(log, old.commit)
 	if err != nil {
 		return state{}, err
 	}
 	promotion := catalog.Promotion{
 		Former: old.cluster, Cluster: newPromotedClusterID(rng), Mode: old.promotion.mode,
 		End: last, CommitIndex: old.commit, HadBucket: topics.Reader().BucketState().Used(),
+		CompleteUpToMillis: committedMillis,
 	}
-	promotion.CompleteUpToMillis, _ = topics.Reader().Clock().Time()
-	promotion.CompleteUpToMillis = max(promotion.CompleteUpToMillis, 0)
+	if planted.Bug("complete up to now") {
+		promotion.CompleteUpToMillis = now.UnixMilli()
+	}
 	if planted.Bug("promotion keeps the cluster id") {
 		promotion.Cluster = old.cluster
 	}

@@ -244,8 +244,8 @@ func (c *Core) appendEntry(w *Write, e *pb.Entry) error {
 	if err != nil {
 		return err
 	}
-	if stored.Kind == storage.KindControl && c.mayHaveUntrackedAborts() && c.stopsToKeepLog() {
-		return c.err // with this entry, the standby's aborted batches would look committed
+	if stored.Kind == storage.KindControl && c.forgetsUnpurgedAborts() && c.stopsToKeepLog() {
+		return c.err
 	}
 	if e.GetType() != pb.EntryNormal {
 		// This is a change of membership. No other one may be proposed until it is applied.

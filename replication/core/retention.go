@@ -379,13 +379,22 @@ func (c *Core) nextGrant(old watermark.Limits) watermark.Grant {
 // has made no progress for AwayTicks, or the leader's disk is almost full. The member will then need a state transfer
 // to catch up.
 func (c *Core) shouldStopWaitingFor(id PeerID, match uint64) bool {
+	c.noteProgress(id, match)
+	return c.retention.FreeSpace != SpaceForAll || c.isStuck(id)
+}
+
+// noteProgress restarts a member's timer for isStuck if the member has all entries, or if its log has changed. The last
+// index can also fall, if the member empties its log to copy it anew.
+func (c *Core) noteProgress(id PeerID, match uint64) {
 	p := c.membership.peer(id)
-	// Restart the timer at any change. The last index can also fall, if the member empties its log to copy it anew.
-	if at := (progress{match, p.report.LastIndex}); at != p.progress {
+	if at := (progress{match, p.report.LastIndex}); at != p.progress || match >= c.tail.last.Index {
 		p.progress, p.progressTick = at, c.ticks
 	}
-	stuckTicks := c.ticks - max(p.progressTick, c.electedTick)
-	return c.retention.FreeSpace != SpaceForAll || stuckTicks >= uint64(c.cfg.AwayTicks)
+}
+
+// isStuck reports whether a member has been missing entries for AwayTicks, without any progress.
+func (c *Core) isStuck(id PeerID) bool {
+	return c.ticks-max(c.membership.peer(id).progressTick, c.electedTick) >= uint64(c.cfg.AwayTicks)
 }
 
 // cleanableIndex returns the index up to which every node could clean its log, or 0. The newest checkpoint (a snapshot

@@ -19,7 +19,10 @@ import (
 // shouldVote reports whether the list of nodes wants a node to be a voter.
 func (c *Core) shouldVote(id NodeID) bool {
 	list := &c.state.nodeList
-	return !list.isLeaving(id) && (!list.isStandby(id) || planted.Bug("standby votes"))
+	if planted.Bug("standby votes") {
+		return !list.isLeaving(id)
+	}
+	return !list.isLeaving(id) && !list.isStandby(id)
 }
 
 // votingPeers returns all members that vote, including those that vote only until a change of membership ends.
@@ -129,7 +132,10 @@ func (c *Core) ageOfEntry(index uint64) time.Duration {
 // isOverdueStandby reports whether p is a standby for which cleaning must no longer wait. Unlike a voter, a standby can
 // be overdue although it makes progress, because its link may be slower than the appends.
 func (c *Core) isOverdueStandby(p PeerID, match uint64) bool {
-	if !c.actsAsStandby(p) || planted.Bug("cleaning waits for a standby") {
+	if planted.Bug("cleaning waits for a standby") {
+		return false
+	}
+	if !c.actsAsStandby(p) {
 		return false
 	}
 	// A new leader has not heard from anybody yet.
@@ -141,7 +147,7 @@ func (c *Core) isOverdueStandby(p PeerID, match uint64) bool {
 	if c.ticks-max(peer.joinedTick, c.electedTick) < limitTicks {
 		return false
 	}
-	if !peer.wasHeard() || c.ticks-peer.lastMessageTick() >= limitTicks {
+	if !peer.wasHeard() || c.ticks-peer.lastMessageTick() >= limitTicks || c.isStuck(p) {
 		return true
 	}
 	received, _ := c.receivedIndex(p, match)
@@ -229,6 +235,11 @@ func (c *Core) continueSwitch() {
 		return
 	}
 	mustNotVote := func(p PeerID) bool { return !c.shouldVote(p.Node()) }
+	if planted.Bug("switch not finished") {
+		if !mustNotVote(c.state.self) {
+			return
+		}
+	}
 	newcomers := slices.DeleteFunc(c.fitLearners(), mustNotVote)
 	voters := slices.DeleteFunc(c.votingPeers(), mustNotVote)
 	inSync := slices.DeleteFunc(c.inSync(), mustNotVote)

@@ -58,6 +58,9 @@ type state struct {
 	// has rebooted since.
 	bootID        string
 	cleanShutdown bool
+	// joinedListIndex is the index of the list of nodes that the node knew when it last began with an empty log. Its
+	// copy of the log is unfinished at least until it has that entry. It is saved from catalog.StandbyLevel on.
+	joinedListIndex uint64
 	// promotion is set only in phasePromoting.
 	promotion pendingPromotion
 }
@@ -133,6 +136,9 @@ func (s *state) encode() []byte {
 	b = field.AppendUvarints(b, w.UsedLimitVersion, w.MetLimitVersion, w.AbortsPurgedUpTo, w.TieredUpTo, w.CleanedAsOf)
 	b = appendWithLength(b, []byte(s.bootID))
 	b = field.AppendBool(b, s.cleanShutdown)
+	if s.level >= catalog.StandbyLevel {
+		b = binary.AppendUvarint(b, s.joinedListIndex)
+	}
 	if s.phase == phasePromoting {
 		b = field.AppendUvarints(b, uint64(s.promotion.mode), s.promotion.lastIndex)
 	}
@@ -191,6 +197,9 @@ func decodeAnyState(b []byte) (s state, err error) {
 	// Last come the machine's boot id, and whether the node has stopped cleanly.
 	s.bootID = string(d.Bytes(d.UvarintUpTo(maxBootID)))
 	s.cleanShutdown = d.Bool()
+	if s.level >= catalog.StandbyLevel {
+		s.joinedListIndex = d.Uvarint()
+	}
 	if s.phase == phasePromoting {
 		s.promotion.mode = catalog.PromotionMode(d.UvarintUpTo(uint64(catalog.WritableDrill)))
 		s.promotion.lastIndex = d.Uvarint()

@@ -20,13 +20,25 @@ const (
 	obsoleteName = "standby-obsolete"
 )
 
-// KeptPath returns the path to which a standby moves its complete log, with [Swap], before it copies the log again.
+// Keep moves the complete log l of a standby aside, and puts the log that build writes in its place: see [Swap]. If an
+// earlier kept log is at least as long, the next [PruneKept] deletes l.
+func Keep(fsys vfs.FS, dir string, l core.CompleteLog, build func(dir string) error) error {
+	if err := PruneKept(fsys, dir, core.CompleteLog{Cluster: l.Cluster}); err != nil {
+		return err
+	}
+	if Kept(fsys, dir, l.Cluster).CommitIndex >= l.CommitIndex {
+		return Swap(fsys, dir, obsoletePath(dir), build)
+	}
+	return Swap(fsys, dir, KeptPath(dir, l), build)
+}
+
+// KeptPath returns the path to which [Keep] moves a log.
 func KeptPath(dir string, l core.CompleteLog) string {
 	return filepath.Join(dir, OldDir, fmt.Sprintf(keptFormat, l.Cluster, l.CommitIndex, l.UpToMillis))
 }
 
-// ObsoletePath returns the path to which a standby moves a log that it does not need, so that [PruneKept] deletes it.
-func ObsoletePath(dir string) string { return filepath.Join(dir, OldDir, obsoleteName) }
+// obsoletePath returns the path to which a standby moves a log that it does not need, so that [PruneKept] deletes it.
+func obsoletePath(dir string) string { return filepath.Join(dir, OldDir, obsoleteName) }
 
 // keptLogs returns the logs of a cluster that the standby with this data directory has kept.
 func keptLogs(fsys vfs.FS, dir string, cluster uint64) (logs []core.CompleteLog) {
@@ -80,7 +92,7 @@ func PruneKept(fsys vfs.FS, dir string, current core.CompleteLog) error {
 			continue
 		}
 		// Rename it first, so that a crash cannot leave a part of a log under the name of a complete one.
-		if err := fsys.Rename(KeptPath(dir, l), ObsoletePath(dir)); err != nil {
+		if err := fsys.Rename(KeptPath(dir, l), obsoletePath(dir)); err != nil {
 			return err
 		}
 		if err := fsys.SyncDir(filepath.Join(dir, OldDir)); err != nil {
@@ -95,7 +107,7 @@ func PruneKept(fsys vfs.FS, dir string, current core.CompleteLog) error {
 
 // removeObsolete deletes the directory obsoleteName, if it exists.
 func removeObsolete(fsys vfs.FS, dir string) error {
-	obsolete := ObsoletePath(dir)
+	obsolete := obsoletePath(dir)
 	if err := removeFiles(fsys, obsolete); errors.Is(err, fs.ErrNotExist) {
 		return nil
 	} else if err != nil {

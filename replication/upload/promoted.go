@@ -33,6 +33,9 @@ func (e *ReplacedError) Unwrap() error { return ErrConflict }
 
 // RepositoryOf returns the part of the configured bucket b that has the backup of a cluster.
 func RepositoryOf(b bucket.Bucket, cluster uint64) bucket.Bucket {
+	if planted.Bug("promoted cluster keeps the prefix") {
+		return b
+	}
 	if core.IsPromoted(cluster) {
 		return repository.PromotedFolder(b, repository.Cluster(cluster))
 	}
@@ -107,7 +110,7 @@ func (u *Uploader) checkNotReplaced(ctx context.Context, cluster repository.Clus
 // share is not mounted. An operator can overrule that, which is what confirmed means.
 func (u *Uploader) markReplacedCluster(ctx context.Context, confirmed bool) error {
 	p, wasPromoted := u.opts.Node.Catalog().Promotion()
-	if !wasPromoted || u.bucketState().Used() || !p.HadBucket {
+	if !wasPromoted || u.bucketState().Used() {
 		return nil
 	}
 	description, _ := json.Marshal(p) // cannot fail: it has only numbers
@@ -119,14 +122,17 @@ func (u *Uploader) markReplacedCluster(ctx context.Context, confirmed bool) erro
 			return err
 		}
 		found = found || owned
-		if !owned || p.Mode != catalog.Takeover && !planted.Bug("drill writes the mark") {
+		if planted.Bug("drill writes the mark") {
+			p.Mode = catalog.Takeover
+		}
+		if !owned || p.Mode != catalog.Takeover {
 			continue
 		}
 		if err := repository.WriteMark(ctx, former, repository.Cluster(p.Former), description); err != nil {
 			return fmt.Errorf("mark the backup of the replaced cluster: %w", err)
 		}
 	}
-	if !found && !confirmed {
+	if p.HadBucket && !found && !confirmed {
 		return ErrWrongBucket
 	}
 	return nil

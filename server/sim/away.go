@@ -120,9 +120,7 @@ func (w *world) checkAbsences() {
 		return
 	}
 	a.others = slices.DeleteFunc(slices.Clone(w.nodes), func(n *node) bool { return n == a.absentee })
-	// The id len(w.clients) belongs to the client that tests whether the cluster has recovered.
-	a.writer = &client{world: w, rng: a.rng, id: len(w.clients) + 1, producerID: noProducerID}
-	a.writer.afterRequest = func() { a.writer.waiting = false }
+	a.writer = w.newWriter(a.rng, 1)
 	for range w.plan.absences {
 		a.fallBehind()
 		a.stayAway()
@@ -141,6 +139,14 @@ func (w *world) checkAbsences() {
 	}
 	// Let the follower's compaction catch up, so that the next check begins with a healthy cluster.
 	w.runUntilTrue(repairTimeout, func() bool { return w.converged() && !a.absentee.core.CompactionLags() })
+}
+
+// newWriter returns a client that sends only the requests of a scripted scenario. Each scenario has its own number,
+// from 1. Number 0 belongs to the client that tests whether the cluster has recovered.
+func (w *world) newWriter(rng *stream, number int) *client {
+	c := &client{world: w, rng: rng, id: len(w.clients) + number, producerID: noProducerID}
+	c.afterRequest = func() { c.waiting = false }
+	return c
 }
 
 // extraRepairTime estimates how much longer the repair of the corrupted entries may take on slow hardware. It assumes
@@ -406,6 +412,7 @@ func (w *world) checkOldImage() {
 		follower.kill()
 		follower.diskLost()
 		follower.disk = image
+		follower.completeUpTo = 0
 		follower.allowAnyEntriesAtBoot()
 	}
 	w.awaitRepairs(repairTimeout, func() {})

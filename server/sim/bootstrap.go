@@ -93,16 +93,31 @@ func (n *node) runSingleServer(disk *vfs.Mem, check func(singleServer)) {
 			n.failRun("node %d as a single server: %v", n.id, err)
 		}
 	}
-	log, err := storage.Open(dir, storage.Options{
+	log, err := openLog(disk, dir)
+	must(err)
+	server := singleServer{log: log}
+	server.core, err = n.newBareCore(log)
+	must(err)
+	server.finishWrites()
+	must(server.core.Err())
+	check(server)
+	must(log.Close())
+}
+
+// openLog opens a log whose background jobs never run.
+func openLog(disk *vfs.Mem, logDir string) (*storage.Log, error) {
+	return storage.Open(logDir, storage.Options{
 		FS:            disk,
 		Executor:      executor.NewManual(time.Unix(1, 0)),
 		ManualCommit:  true,
 		SegmentBytes:  storage.MinSegmentBytes,
 		IndexInterval: 256,
 	})
-	must(err)
-	server := singleServer{log: log}
-	server.core, err = core.New(core.Config{
+}
+
+// newBareCore returns a core with the node's id that is not part of the simulated cluster.
+func (n *node) newBareCore(log *storage.Log) (*core.Core, error) {
+	return core.New(core.Config{
 		Self:          n.id,
 		Nodes:         []core.Node{{ID: n.id}},
 		Preferred:     n.id,
@@ -113,9 +128,4 @@ func (n *node) runSingleServer(disk *vfs.Mem, check func(singleServer)) {
 		Rand:          rand.New(rand.NewPCG(n.random("mistaken starts").Uint64(), 2)),
 		Now:           func() (unix, uptime time.Duration) { return epoch + n.now, n.now + 1 },
 	})
-	must(err)
-	server.finishWrites()
-	must(server.core.Err())
-	check(server)
-	must(log.Close())
 }

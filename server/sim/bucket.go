@@ -152,6 +152,10 @@ func (w *world) newPrefix() {
 		b.inherited = old.uploaded
 		b.formerBuckets = []bucket.Bucket{old.uploaded}
 	}
+	if w.oldSite != nil {
+		w.oldSite.objects = maps.Clone(old.uploaded)
+		maps.Copy(w.oldSite.objects, old.objects)
+	}
 	rng := w.random("intruders")
 	if rng.faultOneIn(3) {
 		b.spawn(nil, rng.between(0, 6*time.Second), (*bucketTask).runRival)

@@ -15,10 +15,11 @@ import (
 // model is the simulator's own record of what has been committed and acknowledged. The
 // nodes' logs and responses are compared with it.
 type model struct {
-	// The next three fields are updated when the first node reports an entry as committed.
+	// The next four fields are updated when the first node reports an entry as committed.
 	committedPositions map[uint64]storage.Position // the log position after each entry, by entry index
 	records            []*record                   // by global offset
 	lastCommitted      uint64                      // an entry index
+	committedAt        map[uint64]time.Duration    // by entry index
 
 	leaders map[uint64]core.PeerID // by term
 	// lastAcked is the log position after the last acknowledged entry.
@@ -43,6 +44,7 @@ type model struct {
 func newModel() model {
 	return model{
 		committedPositions: map[uint64]storage.Position{},
+		committedAt:        map[uint64]time.Duration{},
 		leaders:            map[uint64]core.PeerID{},
 		unreadableEntries:  map[uint64]bool{},
 		sentAt:             map[string]time.Duration{},
@@ -113,7 +115,7 @@ func (n *node) writeStarted(w *core.Write) {
 		// The node may truncate its copy of a committed entry only if a majority has the entry without that copy.
 		p, committed := n.committedPositions[first]
 		dropsCommitted := committed && n.durableHashes[first] == p.ChainHash
-		if dropsCommitted && n.durableCopies(p)-1 < n.majority() {
+		if dropsCommitted && n.mayVote && n.durableCopies(p)-1 < n.majority() {
 			n.failRun("node %d truncates committed entry %d, which only %d other nodes have",
 				n.id, first, n.durableCopies(p)-1)
 		}
@@ -248,9 +250,12 @@ func (n *node) diskLost() {
 }
 
 // durableCopies returns how many nodes have synced the entry identified by p's index and hash. A node still counts
-// if its copy was later cleaned, corrupted, or lost with its disk.
+// if its copy was later cleaned, corrupted, or lost with its disk. A node that has always been a standby never counts.
 func (w *world) durableCopies(p storage.Position) (count int) {
 	for _, n := range w.nodes {
+		if !n.mayVote {
+			continue
+		}
 		if p.Index <= max(n.cleanedEnd, n.formerCleanedEnd) ||
 			n.durableHashes[p.Index] == p.ChainHash ||
 			n.formerHashes[p.Index] == p.ChainHash ||
@@ -326,9 +331,9 @@ func (w *world) votersBelievedIntact(leader *core.Status) (count int) {
 func (w *world) nextVoters(leader *core.Status) (next [][]core.PeerID) {
 	intact := w.votersBelievedIntact(leader)
 	size := len(leader.Voters)
-	// Ignore learners that only replace a voter on the same node.
+	// Ignore standbys, and learners that only replace a voter on the same node.
 	learners := slices.DeleteFunc(slices.Clone(leader.Learners), func(p core.PeerID) bool {
-		return replaces(leader.Voters, p)
+		return replaces(leader.Voters, p) || slices.Contains(leader.Standbys, p.Node())
 	})
 	// The leader promotes learners in pairs, to keep the number of voters odd. It promotes a single one only if the
 	// number is even, the quorum needs more voters, or the leader is fixed.
@@ -431,8 +436,13 @@ func (n *node) checkNewCommits(status *core.Status) {
 // unless the run's configuration can force an even number.
 func (n *node) checkMembers(s *core.Status) {
 	staysOdd := n.plan.initialVoters%2 == 1 && n.plan.removals == 0 && n.plan.quorum == 0 && !n.plan.fixedLeader
-	if staysOdd && len(s.Voters) > 0 && len(s.Voters)%2 == 0 {
+	if staysOdd && n.stats.Switches == 0 && len(s.Voters) > 0 && len(s.Voters)%2 == 0 {
 		n.failRun("node %d has %d voters", n.id, len(s.Voters))
+	}
+	for _, p := range s.Voters {
+		if !n.nodes[p.Node()-1].mayVote {
+			n.failRun("the standby %v is a voter", p)
+		}
 	}
 	if s.Role != core.RoleLeader || s.MembershipChanging || s.CommitIndex < s.LastIndex {
 		return
@@ -460,6 +470,9 @@ func (w *world) majority() int {
 	if !known { // all nodes are down or stopping, and the cluster may not have grown yet
 		voters = min(voters, w.plan.initialVoters)
 	}
+	if w.stats.Switches > 0 { // the entry may be from before a switch, or from after it
+		voters = min(voters, w.plan.initialVoters, w.plan.standbys)
+	}
 	if w.stats.Removals > 0 || w.stats.Rebootstraps > 0 {
 		// One change affects up to two voters, and a leader that has not applied it still uses the old membership.
 		voters -= 2
@@ -482,7 +495,7 @@ func (n *node) addCommitted(i uint64, p storage.Position) bool {
 		n.failRun("node %d: read committed entry %d: %v", n.id, i, err)
 	}
 	defer lease.Release()
-	n.committedPositions[i] = p
+	n.committedPositions[i], n.committedAt[i] = p, n.now
 	n.lastCommitted = max(n.lastCommitted, i)
 	// AbortsForgottenUpTo advances if the entry drops the metadata of aborted transactions.
 	forgotten := n.catalog.Reader().Watermarks().AbortsForgottenUpTo

@@ -73,40 +73,40 @@ func (c singleServer) finishWrites() {
 	}
 }
 
-// checkClone runs the backup uploader of c, an outdated clone of the server, against the original's bucket. The clone
-// must report the conflict, and may write nothing except claims, the small objects with which a writer announces
-// itself.
-func (b *bucketService) checkClone(c singleServer) {
-	ctx := context.Background()
-	rng := b.random("clones")
+// uploadOnce runs the backup upload, the bucket's maintenance, and tiered storage once each, for a server outside the
+// simulated cluster. It returns the error that the server's status would show.
+func (b *bucketService) uploadOnce(config upload.Config, log *storage.Log, server upload.Node) error {
 	u := upload.New(upload.Options{
-		Config: upload.Config{
-			Bucket:          b.objects,
-			Interval:        b.uploadInterval,
-			BackupRetention: b.backupRetention,
-			FormerBuckets:   b.formerBuckets,
-		},
-		Log:    c.log,
-		Node:   c,
+		Config: config,
+		Log:    log,
+		Node:   server,
 		Now:    func() time.Duration { return b.now },
-		Random: rng.Uint64,
+		Random: b.random("clones").Uint64,
 		Serial: true,
 		Logger: slog.New(slog.DiscardHandler),
 		Tier:   upload.TierOptions{ExpiredLocally: func(int64) ([]catalog.Start, error) { return nil, nil }},
 	})
-	before := maps.Clone(b.objects)
-	// Run the backup upload, the bucket's maintenance, and tiered storage once each.
+	ctx := context.Background()
 	const flush = true
 	u.Ship(ctx, flush)
 	u.Maintain(ctx)
 	u.Tier(ctx)
+	return u.Status().Err
+}
+
+// checkClone runs the backup uploader of c, an outdated clone of the server, against the original's bucket. The clone
+// must report the conflict, and may write nothing except claims, the small objects with which a writer announces
+// itself.
+func (b *bucketService) checkClone(c singleServer) {
+	before := maps.Clone(b.objects)
+	err := b.uploadOnce(b.uploadConfig(b.objects), c.log, c)
 	for _, key := range append(before.keys(), b.objects.keys()...) {
 		newClaim := before[key] == nil && strings.HasPrefix(key, "writer/")
 		if !newClaim && !bytes.Equal(before[key], b.objects[key]) {
 			b.failRun("a clone changes %s, although two servers use the prefix", key)
 		}
 	}
-	if err := u.Status().Err; !errors.Is(err, upload.ErrConflict) {
+	if !errors.Is(err, upload.ErrConflict) {
 		b.failRun("a clone does not report that two servers use the prefix: %v", err)
 	}
 }

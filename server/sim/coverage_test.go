@@ -65,3 +65,9 @@ func TestBucket(t *testing.T) {
 	requireCoverage(t, "bucket-mounts", "Unmounts")
 	requireCoverage(t, "bucket-clones", "Clones", "StrayObjects", "ReclaimedBuckets", "ScrubbedBuckets")
 }
+
+func TestStandbys(t *testing.T) {
+	requireCoverage(t, "standbys", "KeptLogs", "KeptPromotions", "ResumedPromotions", "Promotions", "AbandonedStandbys")
+	requireCoverage(t, "switches", "Switches", "RefusedStandbys")
+	requireCoverage(t, "lost-site", "Drills", "FencedSites")
+}

@@ -26,11 +26,14 @@ const (
 	replacedDir = dir + "/" + rebuild.OldDir + "/before" // after a recovery
 )
 
-// disaster crashes all nodes, and bootstraps a new cluster from the backup or from one node's log. All other disks are
-// lost.
+// disaster crashes all nodes, and forms a new cluster by promoting a standby, from the backup, or from one node's log.
+// All other disks are lost.
 func (w *world) disaster() {
 	if w.plan.disasterAt == 0 {
 		// The disaster was triggered ahead of schedule, and happens only once.
+		return
+	}
+	if w.loseSite() {
 		return
 	}
 	w.plan.disasterAt = 0
@@ -198,13 +201,12 @@ func (w *world) startNewCluster(n *node) {
 	w.lastCommitted = end.Index
 	w.committedPositions[end.Index] = end
 	w.fenceAll(end.Index)
-	w.inheritRemovals(&old, n)
-	w.recordSurvivorsAsAppends()
-	// Suppose that compaction has removed a share group's old state record, and the newer one is now lost. The group's
-	// state is then gone, so the workers switch to groups that were not used before.
-	if n.lastDurable < old.lastCommitted {
-		w.firstShareGroup = activeShareGroups
+	w.inheritRequests(&old)
+	// A promoted standby is held to a higher standard: no entry that it is missing has affected its log.
+	if w.oldSite == nil {
+		w.inheritRemovals(&old, n)
 	}
+	w.recordSurvivorsAsAppends()
 	w.replaceNodesAndClients(n)
 }
 
@@ -227,6 +229,17 @@ func (w *world) replayModel(old *model, entries []storage.Entry, survivor core.N
 	}
 }
 
+// inheritRequests tells the model of a new cluster what the clients of the old one had requested for each partition.
+func (w *world) inheritRequests(old *model) {
+	for i, before := range old.partitions {
+		p := w.partitions[i]
+		p.trimOffset = before.trimOffset
+		// The new log may end before the topic's creation, which is like a deletion.
+		p.deleteRequested = before.deleteRequested || !slices.Contains(w.livePartitions, p)
+		p.importFinishedAt = cmp.Or(before.importFinishedAt, p.importFinishedAt)
+	}
+}
+
 // inheritRemovals tells the model of a cluster that was rebuilt from the survivor's log which records may be missing.
 // An entry that is now lost, such as a trim or a topic's deletion, may already have made the survivor remove records.
 // Only the old model has seen that entry.
@@ -234,17 +247,18 @@ func (w *world) inheritRemovals(old *model, survivor *node) {
 	for i, before := range old.partitions {
 		p := w.partitions[i]
 		_, p.formerLogStart, _ = old.topics.catalog.Reader().Policy(before.number)
-		p.trimOffset = before.trimOffset
-		// The new log may end before the topic's creation, which is like a deletion.
-		p.deleteRequested = before.deleteRequested || !slices.Contains(w.livePartitions, p)
 		// The survivor may have received segments that other nodes had compacted under settings that are now lost.
 		p.compacted = p.compacted || before.compacted
 		p.deleteRetention = min(p.deleteRetention, before.deleteRetention)
-		p.importFinishedAt = cmp.Or(before.importFinishedAt, p.importFinishedAt)
 		// Such segments may also reflect a deletion of the topic that the survivor has never received.
 		if before.deletionIndex > survivor.lastDurable {
 			p.formerLogStart = p.end()
 		}
+	}
+	// Suppose that compaction has removed a share group's old state record, and the newer one is now lost. The group's
+	// state is then gone, so the workers switch to groups that were not used before.
+	if survivor.lastDurable < old.lastCommitted {
+		w.firstShareGroup = activeShareGroups
 	}
 }
 
@@ -279,7 +293,11 @@ func (w *world) replaceNodesAndClients(survivor *node) {
 	w.plan.initialVoters = 1
 	w.plan.quorum = 0 // a majority
 	w.plan.fixedLeader = false
+	survivorWasStandby := survivor.standby
 	for _, n := range w.nodes {
+		// The survivor's site gets the voters, and the other site the standbys.
+		standby := n.standby != survivorWasStandby
+		n.siteRole = siteRole{standby: standby, mayVote: !standby}
 		n.durableState = newDurableState()
 		n.allowAnyEntriesAtBoot()
 		n.keepDown = false

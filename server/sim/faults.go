@@ -48,6 +48,19 @@ type Stats struct {
 	LostEntries               int // committed entries that disasters have destroyed
 	Backups                   int // snapshots of a node's log that were verified
 
+	// Standbys.
+	Switches          int // requests to move the voters to the other site that a leader has accepted
+	RefusedStandbys   int // because of the format level
+	KeptLogs          int // complete logs that a standby has set aside, to copy the log again
+	Rehearsals        int // promotions of a copy of a standby's disk
+	Drills            int // Rehearsals as a drill that have used the bucket
+	KeptPromotions    int // Rehearsals and Promotions that have used a kept log
+	ResumedPromotions int // power failures in the middle of one of these
+	Promotions        int // Rebootstraps by a promotion
+	ReturnedSites     int // lost sites that have elected a leader again
+	FencedSites       int // ReturnedSites that have found the mark in the bucket
+	AbandonedStandbys int // times that cleaning has resumed without a starved standby
+
 	// Format levels.
 	VersionChanges        int // upgrades and downgrades of a node
 	Raises, RefusedRaises int
@@ -171,6 +184,7 @@ func (w *world) scheduleFaults() {
 	w.every("removals", p.removals, w.removeNodes)
 	w.every("replacements", p.replaced, w.replaceNode)
 	w.scheduleUpgrades()
+	w.scheduleStandbyFaults()
 	w.grow()
 	w.scheduleLongLag()
 	w.every("partitions", p.partitions, w.partition)
@@ -267,10 +281,17 @@ func listed(n *node, id core.NodeID) bool {
 func (w *world) addNode(leader, x *node) {
 	// If the leader is still a single server, save its disk for a later test of a rollback.
 	leader.snapshotIfSolo()
-	err := leader.core.AddNode(core.Node{ID: x.id, Address: x.address}, leader.address)
-	w.tracef("%d: adds %d at %s: %v", leader.id, x.id, x.address, err)
+	added := core.Node{ID: x.id, Address: x.address, Standby: x.standby && !listed(leader, x.id)}
+	err := leader.core.AddNode(added, leader.address)
+	w.tracef("%d: adds %+v: %v", leader.id, added, err)
+	if added.Standby {
+		w.checkStandbyLevel(x, err)
+	}
 	if err == nil {
 		w.stats.AddedNodes++
+	}
+	if err == nil && !x.mayVote && x.addedAfter == 0 {
+		x.addedAfter = leader.core.Status().CommitIndex
 	}
 	leader.handleReady()
 }

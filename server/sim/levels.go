@@ -32,6 +32,9 @@ func (w *world) drawVersion() version {
 		return w.nodes[0].version
 	}
 	level := drawLevel(w.random("first versions"))
+	if w.plan.standbys > 0 && !w.plan.upgrades {
+		level = catalog.MaxLevel
+	}
 	return version{maxLevel: level, lowestEver: level, highestEver: level}
 }
 

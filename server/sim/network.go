@@ -109,8 +109,9 @@ func (w *world) send(m *core.Message) {
 
 // deliver passes a message to the core of its recipient.
 func (w *world) deliver(m *core.Message) {
+	w.oldSite.receive(m)
 	n := w.nodes[m.To-1]
-	if n.core == nil || w.blocked[link{from: m.From, to: m.To}] || w.droppedByLag(m) {
+	if n.core == nil || w.blocked[link{from: m.From, to: m.To}] || w.droppedByLag(m) || w.droppedBySlowLink(m) {
 		w.stats.LostMessages++
 		return
 	}
@@ -118,6 +119,7 @@ func (w *world) deliver(m *core.Message) {
 		if err := n.core.Step(m); err != nil {
 			w.failRun("message %+v to node %d: %v", m, n.id, err)
 		}
+		n.checkRefusesPromotion(m)
 		n.handleReady()
 	})
 }

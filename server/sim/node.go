@@ -79,6 +79,7 @@ type node struct {
 	mount       mount       // whether the bucket's network file system is mounted
 	stalled     stalls      // the background work that the simulator is holding up
 	lagging     bool        // cut off from Raft traffic: see droppedByLag
+	siteRole
 
 	soloSnapshot *soloSnapshot // a copy of the disk from when this was the cluster's only node, or nil
 
@@ -120,6 +121,8 @@ func (w *world) newNode(id core.NodeID) *node {
 		address:     fmt.Sprintf("node%d:1", id),
 		version:     w.drawVersion(),
 	}
+	n.standby = int(id) > w.plan.nodes-w.plan.standbys
+	n.mayVote = !n.standby
 	n.durableState = newDurableState()
 	if w.plan.driftPercent > 0 {
 		n.clockRate += float64(w.random("drift").IntN(2*w.plan.driftPercent+1)-w.plan.driftPercent) / 100
@@ -322,6 +325,7 @@ func (n *node) tick() {
 	}
 	n.checkHandshakes()
 	n.checkLevels()
+	n.tickStandby()
 	n.tickCore()
 	// Cache the errors, if any, with which the broker must refuse appends to internal topics and to users' topics.
 	n.refusal, n.refusalOfRecords = n.core.Refusal(), n.core.RefusalOfRecords()
@@ -522,11 +526,14 @@ func (n *node) scrubOnce() {
 // failed ends the node's process after a fatal error. It fails the run unless an injected fault explains the error.
 func (n *node) failed(err error) {
 	n.tracef("%d: failed: %v", n.id, err)
+	recopy, mustRecopy := errors.AsType[*core.RecopyError](err)
 	switch {
 	case strings.HasPrefix(err.Error(), "raft: ") && !n.corrupted:
 		n.failRun("node %d failed: %v", n.id, err)
 	case n.fault.powerOff:
 		n.crash()
+	case mustRecopy:
+		n.keepLog(recopy.CompleteLog)
 	case n.isTooOld(err):
 		n.upgrade()
 	case errors.Is(err, storage.ErrCorrupt) && n.corrupted:
@@ -685,9 +692,11 @@ func (n *node) wipe() {
 	// Use the occasion to check what happens if an operator starts the emptied node as a single server.
 	n.startByMistake()
 	n.disk = vfs.NewMem()
-	// A node that began as the only voter must now wait to be added, or it would bootstrap a second cluster.
-	n.waitsToJoin = n.waitsToJoin || n.plan.initialVoters == 1
+	// A node that began as the only voter must now wait to be added, or it would bootstrap a second cluster. So must the
+	// initial voters after a switch of sites, because they can then all lose their disks.
+	n.waitsToJoin = n.waitsToJoin || n.plan.initialVoters == 1 || n.stats.Switches > 0
 	n.diskLost()
+	n.standbyDisk = standbyDisk{}
 	n.endProcess()
 }
 
@@ -735,6 +744,7 @@ func (n *node) flipAt(f vfs.File, name string, position int64) {
 	_ = f.Sync()
 	_ = f.Close()
 	n.corrupted, n.pidAtBitFlip = true, n.pid
+	n.everCorrupted = true
 	n.stats.BitFlips++
 	n.tracef("%d: bit flip in %s at byte %d", n.id, name, position)
 }

@@ -14,6 +14,7 @@ import (
 type plan struct {
 	nodes, quorum, clients int
 	initialVoters          int           // the other nodes are added later
+	standbys               int           // the nodes with the highest ids form a second site
 	fixedLeader            bool          // only the preferred node leads
 	steady                 bool          // there are no faults: see removeFaults
 	startWithin            time.Duration // all nodes boot for the first time within this period
@@ -84,10 +85,12 @@ type faults struct {
 	replaced    time.Duration // a machine is replaced with an empty one, at another address
 	wrongClocks time.Duration // steps of the clocks of less than a majority, by up to years
 	blackouts   time.Duration // all nodes lose power at once
+	switches    time.Duration // the voters move to the other site; only in runs with standbys
+	cutStandbys time.Duration // a standby is cut off or starved, often for longer than the cluster waits
 	freezes     time.Duration // the leader is paused and gets no messages; only in runs with groups
 
-	// disasterAt is the time at which the cluster is destroyed, and rebuilt from one node's log or the backup. 0 means
-	// never.
+	// disasterAt is the time at which the cluster is destroyed, and rebuilt from one node's log or the backup, or by
+	// promoting a standby. 0 means never.
 	disasterAt time.Duration
 	absences   int // how many times a follower is disconnected for long, after the other faults have ended
 }
@@ -114,6 +117,7 @@ func (w *world) drawPlan() plan {
 	p.faults = w.drawFaults()
 	p.bucket = w.drawBucketPlan()
 	p.slowness = w.drawSlowness()
+	w.drawStandbys(&p)
 	if w.opts.Profile != "" {
 		profiles[w.opts.Profile](&p)
 	} else if p.slowness != (slowness{}) && w.random("plan of a steady run").IntN(5) == 0 {

@@ -45,6 +45,20 @@ var plantedBugs = []plantedBug{
 	{name: "old member ignored", profile: "upgrades", violation: "has never supported"},
 	{name: "level not saved first", profile: "upgrades", violation: "before it has saved that level"},
 
+	// Standbys.
+	{name: "standby below its level", profile: "switches", violation: "is added as a standby at level 1"},
+	{name: "standby votes", profile: "standbys", violation: "is a voter"},
+	{name: "switch not finished", profile: "switches", violation: "has not recovered"},
+	{name: "cleaning waits for a standby", profile: "standbys", violation: "cleaning still waits"},
+	{name: "standby discards its log", profile: "standbys", violation: "had a complete log"},
+	{name: "promotion beside a leader", profile: "standbys", violation: "beside its leader"},
+	{name: "incomplete log promoted", profile: "standbys", violation: "although it was added after"},
+	{name: "complete up to now", profile: "standbys", violation: "is said to be complete"},
+	{name: "promotion keeps the cluster id", profile: "standbys", violation: "has the id of its old cluster"},
+	{name: "promoted cluster keeps the prefix", profile: "lost-site", violation: "outside its folder|a drill changes"},
+	{name: "mark ignored", profile: "lost-site", violation: "the old site"},
+	{name: "drill writes the mark", profile: "lost-site", violation: "a drill changes"},
+
 	// Imports.
 	{name: "import during change", profile: "imports", violation: "is not importing|a batch at offset"},
 	{name: "gap not reserved", profile: "imports", violation: "the append before it has succeeded"},

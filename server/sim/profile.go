@@ -24,6 +24,15 @@ var profiles = map[string]func(*plan){
 	"transactions":    func(p *plan) { p.workloads = workloads{transactions: true} },
 	"bucket":          func(p *plan) { p.backup = true },
 	"disaster":        func(p *plan) { p.disasterAt = cmp.Or(p.disasterAt, 15*time.Second) },
+	"second-site": func(p *plan) {
+		if p.standbys > 0 {
+			return
+		}
+		p.nodes = max(p.nodes, 2)
+		p.setStandbys(p.nodes / 2)
+		p.switches, p.cutStandbys = p.transfers, p.pauses
+		p.disasterAt = cmp.Or(p.disasterAt, 2*p.replaced)
+	},
 
 	// The slowest hardware that the default settings must tolerate, with the faults of the seed and without any.
 	"slow": func(p *plan) { p.slowness = slowness{syncTime: slowest, roundTrip: slowest} },
@@ -108,6 +117,35 @@ var profiles = map[string]func(*plan){
 		p.focus(1, workloads{transactions: true}, faults{disasterAt: 20 * time.Second})
 	},
 
+	// The nodes of a second site fall behind and copy the log again, until the first site is lost.
+	"standbys": func(p *plan) {
+		p.focus(3, workloads{transactions: p.transactions}, faults{
+			cutStandbys: 4 * time.Second,
+			crashes:     10 * time.Second,
+			disasterAt:  22 * time.Second,
+		})
+		p.setStandbys(2)
+		p.awayTicks, p.maxCleaningDelay = shortAwayTicks, minCleaningDelay
+	},
+	// The voters move back and forth between two sites, while leaders fail and the format level is raised.
+	"switches": func(p *plan) {
+		p.focus(6, workloads{upgrades: p.upgrades}, faults{
+			switches:   3 * time.Second,
+			kills:      5 * time.Second,
+			partitions: 10 * time.Second,
+		})
+		p.setStandbys(3)
+	},
+	// A cluster with a backup and tiered records loses its first site, which then returns.
+	"lost-site": func(p *plan) {
+		p.focus(4, workloads{backup: true, tiering: true}, faults{
+			cutStandbys: 10 * time.Second,
+			disasterAt:  15 * time.Second,
+		})
+		p.setStandbys(1)
+		p.bucket.removeFaults()
+	},
+
 	// A reliable bucket gets aborted batches and tiered objects, so that many restores can be checked.
 	"bucket-restore": func(p *plan) {
 		p.focus(1, workloads{transactions: true, backup: true, tiering: true}, faults{})
@@ -150,7 +188,7 @@ var failovers = faults{freezes: 8 * time.Second, partitions: 8 * time.Second, tr
 // focus overrides a run's random configuration, so that it has only the given number of nodes, workloads and faults.
 // The hardware is fast, the quorum is a majority, and all nodes are voters from the start.
 func (p *plan) focus(nodes int, w workloads, f faults) {
-	p.nodes, p.initialVoters = nodes, nodes
+	p.nodes, p.initialVoters, p.standbys = nodes, nodes, 0
 	p.quorum, p.fixedLeader = 0, false
 	p.workloads, p.faults = w, f
 	p.slowness = slowness{}

@@ -102,7 +102,7 @@ func (n *node) tierOptions() upload.TierOptions {
 func (n *node) startTierer() {
 	const period = 100 * time.Millisecond
 	b, u := n.bucket, n.uploader
-	n.cache = b.newCache(nodeView{b.objects, b})
+	n.cache = b.cacheOf(b.uploadConfig(nodeView{b.objects, b}).Readable(n.core.Catalog()))
 	b.spawn(n, n.random("uploaders").between(0, period), func(t *bucketTask) {
 		t.tiering = true
 		for {
@@ -118,9 +118,13 @@ func (n *node) startTierer() {
 }
 
 // newCache returns a cache of tiered objects. It reads from the primary bucket, and falls back to the buckets that the
-// cluster used before it was restored. It has no goroutines, so it need not be closed.
+// cluster used before it was restored.
 func (b *bucketService) newCache(primary bucket.Bucket) *readpath.Cache {
-	from := repository.WithFallbacks(append([]bucket.Bucket{primary}, b.formerBuckets...)...)
+	return b.cacheOf(repository.WithFallbacks(append([]bucket.Bucket{primary}, b.formerBuckets...)...))
+}
+
+// cacheOf returns a cache of the tiered objects in a bucket. It has no goroutines, so it need not be closed.
+func (b *bucketService) cacheOf(from bucket.Bucket) *readpath.Cache {
 	return readpath.NewCache(readpath.CacheOptions{
 		Bucket: from,
 		Bytes:  b.cacheBytes,
@@ -143,6 +147,8 @@ func (v nodeView) Get(ctx context.Context, key string, offset, length int64) (io
 	v.service.stats.Downloads++
 	return v.store.Get(ctx, key, offset, length)
 }
+
+func (nodeView) String() string { return "the cluster's bucket" }
 
 // isTolerable reports whether err is an acceptable failure of a read of tiered records: the bucket is down, the node
 // lags and has asked for a deleted object, or its metadata is still incomplete.

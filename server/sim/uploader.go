@@ -14,6 +14,7 @@ import (
 	"github.com/zue-log/zue/replication/planted"
 	"github.com/zue-log/zue/replication/upload"
 	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/bucket"
 	"github.com/zue-log/zue/storage/repository"
 )
 
@@ -156,6 +157,17 @@ func (n uploadNode) Clocks(context.Context) (low, high int64) {
 // out.
 const scrubInterval = 20 * time.Second
 
+// uploadConfig returns the flags of a node that reaches the current cluster's prefix through own.
+func (b *bucketService) uploadConfig(own bucket.Bucket) upload.Config {
+	config := upload.Config{Bucket: own, Interval: b.uploadInterval, BackupRetention: b.backupRetention}
+	if b.oldSite != nil {
+		config.Bucket = sharedBucket{b.oldSite, own} // the nodes of a promoted cluster keep their flags
+	} else {
+		config.FormerBuckets = b.formerBuckets
+	}
+	return config
+}
+
 // startUploader starts the background tasks with which a newly booted node uploads, prunes and verifies the backup, and
 // tiers records. It does nothing if the run has no bucket.
 func (n *node) startUploader() {
@@ -163,14 +175,10 @@ func (n *node) startUploader() {
 	if b == nil {
 		return
 	}
+	config := b.uploadConfig(remote{b, b.prefix})
+	config.ScrubInterval = scrubInterval
 	u := upload.New(upload.Options{
-		Config: upload.Config{
-			Bucket:          remote{b, b.prefix},
-			Interval:        b.uploadInterval,
-			BackupRetention: b.backupRetention,
-			ScrubInterval:   scrubInterval,
-			FormerBuckets:   b.formerBuckets,
-		},
+		Config: config,
 		Log:    n.log,
 		Node:   uploadNode{n},
 		Tier:   n.tierOptions(),

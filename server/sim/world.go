@@ -56,6 +56,7 @@ type world struct {
 	producers     map[int64]bool          // all producer ids that were ever given
 	importSources map[string]importSource // the data to import, by topic name
 	bucket        *bucketService          // nil if the run has no continuous backup
+	oldSite       *oldSite                // nil unless a standby has been promoted
 
 	model
 	shareActivity
@@ -238,9 +239,11 @@ func (w *world) runFinalChecks() {
 	w.checkOldImage()
 	w.checkImportsExpire()
 	w.checkUploaded()
+	w.checkOldSiteIsFenced()
 	w.checkErased()
 	w.checkIdleBucket()
 	w.checkAbsences()
+	w.checkStarvedStandby()
 	w.damageAll()
 }
 
@@ -278,11 +281,11 @@ func (w *world) idle() bool {
 	return !slices.ContainsFunc(w.clients, func(c *client) bool { return c.waiting })
 }
 
-// converged reports whether all nodes are running, are voters, and have committed and applied the same log. One node
-// may be a learner, so that the number of voters is odd.
+// converged reports whether all nodes are running, are voters or standbys, and have committed and applied the same log.
+// One node may be a learner, so that the number of voters is odd.
 func (w *world) converged() bool {
 	var last storage.Position
-	leaders, learners := 0, 0
+	leaders, learners, standbys := 0, 0, 0
 	for _, n := range w.nodes {
 		if n.core == nil {
 			return false
@@ -295,6 +298,8 @@ func (w *world) converged() bool {
 		case core.RoleFollower:
 		case core.RoleJoining:
 			learners++
+		case core.RoleStandby:
+			standbys++
 		default:
 			return false
 		}
@@ -315,11 +320,14 @@ func (w *world) converged() bool {
 		}
 		last = p
 	}
-	voters := len(w.nodes) - learners
-	same := func(o core.Node, x *node) bool { return o == core.Node{ID: x.id, Address: x.address} }
+	voters := len(w.nodes) - learners - standbys
+	same := func(o core.Node, x *node) bool {
+		return o == core.Node{ID: x.id, Address: x.address, Standby: x.core.BasicStatus().Role == core.RoleStandby}
+	}
 	for _, n := range w.nodes {
 		s := n.core.Status()
-		if len(s.Voters) != voters || len(s.Learners) != learners || !slices.EqualFunc(n.core.Nodes(), w.nodes, same) {
+		hasAllMembers := len(s.Voters) == voters && len(s.Learners) == learners+standbys
+		if !hasAllMembers || !slices.EqualFunc(n.core.Nodes(), w.nodes, same) {
 			return false
 		}
 	}

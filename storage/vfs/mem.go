@@ -328,14 +328,17 @@ func (m *Mem) Rename(oldName, newName string) error {
 	n, exists := m.names[oldName]
 	_, taken := m.names[newName]
 	isDir := m.isDir(oldName)
-	// The simulation renames a directory only within its parent, and only if its contents are synced.
+	// The simulation renames a directory only if its contents are synced. To move it to another directory, the names of
+	// both must be durable too.
+	_, oldIsDurable := m.synced[oldName]
+	_, parentIsDurable := m.synced[filepath.Dir(newName)]
 	switch {
 	case !exists:
 		return &fs.PathError{Op: "rename", Path: oldName, Err: fs.ErrNotExist}
 	case !m.isDir(filepath.Dir(newName)):
 		return &fs.PathError{Op: "rename", Path: newName, Err: fs.ErrNotExist}
-	case isDir && filepath.Dir(oldName) != filepath.Dir(newName):
-		return &fs.PathError{Op: "rename", Path: oldName, Err: errors.New("cannot move a directory to another one")}
+	case isDir && filepath.Dir(oldName) != filepath.Dir(newName) && !(oldIsDurable && parentIsDurable):
+		return &fs.PathError{Op: "rename", Path: oldName, Err: errors.New("a directory's name is not durable")}
 	case isDir && taken, m.isDir(newName):
 		return &fs.PathError{Op: "rename", Path: newName, Err: fs.ErrExist}
 	case isDir && slices.ContainsFunc(m.unsyncedOps, func(op nameOp) bool { return op.parent() == oldName }):
