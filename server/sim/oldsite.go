@@ -61,7 +61,7 @@ func (s *oldServer) Append(_ context.Context, a *core.Append) error {
 // newOldSite takes the disks of all nodes except the promoted one, and schedules their return.
 func (w *world) newOldSite(promotedNode *node, p catalog.Promotion) *oldSite {
 	site := &oldSite{world: w, promotion: p}
-	delay := w.random("old site").between(0, w.opts.Duration-w.now)
+	delay := w.random("old site").between(0, max(w.opts.Duration-w.now, 0))
 	for _, n := range w.nodes {
 		if disk := n.disk; n != promotedNode && !n.everCorrupted && n.identity(disk).Member {
 			w.after(delay, func() { site.boot(n, disk) })

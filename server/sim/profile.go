@@ -31,7 +31,7 @@ var profiles = map[string]func(*plan){
 		p.nodes = max(p.nodes, 2)
 		p.setStandbys(p.nodes / 2)
 		p.switches, p.cutStandbys = p.transfers, p.pauses
-		p.disasterAt = cmp.Or(p.disasterAt, 2*p.replaced)
+		p.disasterAt = cmp.Or(p.disasterAt, p.replaced*5/4)
 	},
 
 	// The slowest hardware that the default settings must tolerate, with the faults of the seed and without any.
