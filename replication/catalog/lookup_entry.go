@@ -28,3 +28,15 @@ func FirstPartitionIn(body []byte, topic string) (partition uint32, found bool) 
 	}
 	return 0, false
 }
+
+// ChangesIn returns the changes of topics that the control entry with this body makes. Only their Op and Name are set.
+func ChangesIn(body []byte) (changes []Change) {
+	if len(body) == 0 || body[0] != controlChange {
+		return nil
+	}
+	_, logged, _ := parseChanges(body) // a malformed entry has no changes
+	for _, ch := range logged {
+		changes = append(changes, Change{Op: ch.Op, Name: ch.Name})
+	}
+	return changes
+}

@@ -84,6 +84,16 @@ func (f *Former) CleanedBeyond(lastIndex uint64) bool {
 	return f.state.watermarks.CleanedAsOf > lastIndex
 }
 
+// KnownCommitIndex is like CommitIndex, but can be higher, because it also reads the hint that a node saves in its log
+// after each commit. The log must have just been opened.
+func (f *Former) KnownCommitIndex(log *storage.Log) uint64 { return knownCommitIndex(log, &f.state) }
+
+// Promoting reports whether the node was stopped in the middle of its promotion, which it finishes at its next start.
+func (f *Former) Promoting() bool { return f.state.phase == phasePromoting }
+
+// Standby reports whether the node was a standby.
+func (f *Former) Standby() bool { return f.state.nodeList.isStandby(f.Peer.Node()) }
+
 // Outdated reports whether the log may still have batches of aborted transactions that the catalog c no longer lists as
 // aborted, so that consumers would take them for committed.
 func (f *Former) Outdated(c *catalog.Reader) bool {
