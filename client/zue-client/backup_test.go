@@ -166,10 +166,25 @@ func TestListContinuousBackup(t *testing.T) {
 
 	r := runCommand(t.Context(), nil, "backup", "list", b.Path)
 	require.Regexp(t, `(?s)continuous backup of cluster 0000000000000007, .*\nrestorable: from 2020-01-15T08:00:01Z to \S+Z, global end offsets 1 to 3\n`, r.stdout)
+
+	// Cluster 8 has replaced cluster 7, and cluster 10 has replaced cluster 8.
+	folder := repository.PromotedFolder(b, 8)
+	require.NoError(t, repository.WriteMark(t.Context(), b, 7, []byte(`{"former":"7","cluster":"8"}`)))
+	require.Contains(t, runCommand(t.Context(), nil, "backup", "list", b.Path).stdout,
+		"is in the folder cluster-0000000000000008 of its --bucket, which was not found here\n")
+	require.NoError(t, repository.Acquire(t.Context(), folder, 8))
+	require.NoError(t, repository.WriteMark(t.Context(), folder, 8, []byte(`{"former":"8","cluster":"10"}`)))
+	require.NoError(t, repository.Acquire(t.Context(), repository.PromotedFolder(b, 10), 10))
+	newest := "the backup of the new cluster 000000000000000a is in " + b.Path + "/cluster-000000000000000a\n"
+	require.Contains(t, runCommand(t.Context(), nil, "backup", "list", b.Path).stdout, newest)
+	require.Contains(t, runCommand(t.Context(), nil, "backup", "list", folder.String()).stderr, newest)
+
 	require.NoError(t, os.RemoveAll(b.Path+"/log"))
 	r = runCommand(t.Context(), nil, "backup", "list", b.Path, "--json")
 	require.Equal(t, exitFailed, r.code)
-	require.Regexp(t, `"cluster":"0000000000000007",.*"from_offset":1,"end_offset":1}].*from global offset 1 on"]}`, r.stdout)
+	require.Regexp(t,
+		`"cluster":"0000000000000007",.*"from_offset":1,"end_offset":1}].*from global offset 1 on"],"replaced":{`,
+		r.stdout)
 }
 
 func TestBackupWithTieredRecords(t *testing.T) {

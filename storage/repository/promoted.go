@@ -17,7 +17,7 @@ const maxMarkBytes = 4 << 10
 // PromotedFolder returns the repository of the promoted cluster c, whose nodes are configured with the bucket b. If b
 // is that repository already, it returns b.
 func PromotedFolder(b bucket.Bucket, c Cluster) bucket.Bucket {
-	name := "cluster-" + c.String()
+	name := folderName(c)
 	if strings.HasSuffix(strings.TrimSuffix(b.String(), "/"), "/"+name) {
 		return b
 	}

@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -11,6 +12,7 @@ import (
 	"github.com/zue-log/zue/client/zue-client/internal/cli"
 	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/internal/units"
+	"github.com/zue-log/zue/storage/bucket"
 	"github.com/zue-log/zue/storage/repository"
 )
 
@@ -57,6 +59,8 @@ type backupListing struct {
 	Tiered      int      `json:"tiered_objects,omitempty"`
 	TieredBytes int64    `json:"tiered_bytes,omitempty"`
 	Problems    []string `json:"problems"`
+	// Replaced is set if a promoted standby has replaced Cluster, so that these backups are out of date.
+	Replaced *repository.Succession `json:"replaced,omitempty"`
 }
 
 // listedBaseBackup is one base backup (a copy of the whole log at one moment) in the output of "backup list".
@@ -90,13 +94,22 @@ func (a *app) listBackups(ctx context.Context, name string) error {
 	if err != nil {
 		return err
 	}
+	open := func(name string) (bucket.Bucket, error) { return a.openBackups(ctx, name) }
+	succession, markErr := repository.FindSuccession(ctx, b, open)
+	if len(contents.BaseBackups) == 0 && succession != nil {
+		return errors.New(succession.String())
+	}
 	if len(contents.BaseBackups) == 0 {
 		// planning a restore fails with an error that explains what is missing
 		_, err := contents.Plan(repository.Point{})
 		return err
 	}
 	problems := contents.Problems()
+	if markErr != nil {
+		problems = append(problems, markErr)
+	}
 	l := newBackupListing(contents, problems)
+	l.Replaced = succession
 	l.Location = b.String()
 	if err := a.Print(l.String(), l); err != nil || len(problems) == 0 {
 		return err
@@ -161,6 +174,9 @@ func (l *backupListing) String() string {
 	if l.Tiered > 0 {
 		text += fmt.Sprintf("tiered: %s in %s; only \"zue-server verify\" notices a missing one\n",
 			units.Size(l.TieredBytes), units.Count(l.Tiered, "object"))
+	}
+	if l.Replaced != nil {
+		text += "warning: " + l.Replaced.String() + "\n"
 	}
 	for _, p := range l.Problems {
 		text += "problem: " + cli.Printable(p) + "\n"
