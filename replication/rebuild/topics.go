@@ -83,6 +83,9 @@ func (s *Source) Objects(listings ...repository.TieredSizes) (count int, bytes i
 	return count, bytes, absent
 }
 
+// Promotions returns the promotions of standbys through which the log has passed.
+func (s *Source) Promotions() catalog.Promotions { return s.catalog.Reader().Promotions() }
+
 // Importing returns the topics whose import is not finished in the new log.
 func (s *Source) Importing() (names []string) {
 	for _, t := range allTopics(s.catalog) {

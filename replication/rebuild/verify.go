@@ -25,6 +25,9 @@ type Verifier struct {
 	Bucket bucket.Bucket
 	// FormerBuckets are buckets that the cluster used earlier. They are searched for objects that are not in Bucket.
 	FormerBuckets []bucket.Bucket
+	// Locate, if set, gets the newest log, and its bucket followed by the former ones. It returns the same kind of list
+	// with the places in which the objects really are, which after a promotion include folders of these buckets.
+	Locate func(newest *Source, named []bucket.Bucket) []bucket.Bucket
 	// History selects one log if diverged copies of a cluster have written to the repository: see
 	// [repository.Contents.ChooseHistory].
 	History string
@@ -235,7 +238,11 @@ func (v *Verifier) checkObjects(ctx context.Context, verdict *Verdict, needed ne
 	if verdict.Bucket == nil {
 		return errors.Join(append(verdict.Problems, ErrNoBucket)...)
 	}
-	listed, err := repository.ListTiered(ctx, verdict.Bucket)
+	buckets := append([]bucket.Bucket{verdict.Bucket}, v.FormerBuckets...)
+	if v.Locate != nil && verdict.Newest != nil {
+		buckets = v.Locate(verdict.Newest, buckets)
+	}
+	listed, err := repository.ListTiered(ctx, buckets[0])
 	if err != nil {
 		return err
 	}
@@ -247,7 +254,7 @@ func (v *Verifier) checkObjects(ctx context.Context, verdict *Verdict, needed ne
 		return cmp.Or(cmp.Compare(a.Partition, b.Partition), cmp.Compare(a.First, b.First))
 	})
 	unread = slices.DeleteFunc(unread, func(o repository.Tiered) bool { return v.intact[o] })
-	anyBucket := repository.WithFallbacks(append([]bucket.Bucket{verdict.Bucket}, v.FormerBuckets...)...)
+	anyBucket := repository.WithFallbacks(buckets...)
 	damage, err := repository.CheckTiered(ctx, anyBucket, unread, v.Transfer)
 	if err != nil {
 		return err
@@ -261,9 +268,9 @@ func (v *Verifier) checkObjects(ctx context.Context, verdict *Verdict, needed ne
 			verdict.Problems = append(verdict.Problems, fmt.Errorf("%s: %w", needed[o], damage[i]))
 		}
 	}
-	// Count the objects that exist only in a bucket that the cluster used earlier (v.FormerBuckets).
+	// Count the objects that exist only in a bucket that the cluster used earlier.
 	for o := range needed {
-		if _, found := listed[o.TieredID]; !found && v.intact[o] && len(v.FormerBuckets) > 0 {
+		if _, found := listed[o.TieredID]; !found && v.intact[o] && len(buckets) > 1 {
 			verdict.InFormer++
 		}
 	}

@@ -71,5 +71,10 @@ func printBucketCheck(ctx context.Context, out io.Writer, b bucket.Bucket, o loc
 			b, failed, tried)
 	}
 	fmt.Fprintf(out, "%s passed all %d checks.\n", b, tried)
+	// A bucket that works is of no use to the nodes of a replaced cluster. An error does not concern the checks.
+	if succession, _ := findSuccession(ctx, b); succession != nil {
+		fmt.Fprintf(out, "Note: %s. The new cluster keeps this --bucket, but the old one can no longer use it.\n",
+			succession)
+	}
 	return nil
 }

@@ -107,6 +107,7 @@ and ZUE_PEERS, it needs no arguments. docs/reference/configuration.md describes 
 		checkBucketCommand(),
 		devCommand(stderr),
 		healthCommand(),
+		leftoversCommand(),
 		recoverCommand(),
 		restoreCommand(),
 		salvageCommand(),

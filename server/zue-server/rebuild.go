@@ -36,18 +36,19 @@ import (
 // rebuilder holds the flags and the state of the offline commands, such as verify, restore, recover and salvage. They
 // read a backup or a stopped server's log, and most build a new log from it.
 type rebuilder struct {
-	out, stderr    io.Writer // with --json, out is standard error, too
-	in             io.Reader
-	yes, json      bool
-	users, history string                   // the values of --users and --history
-	acceptLoss     []string                 // the values of --accept-loss
-	schemasFrom    string                   // the value of --schemas-from
-	bytesRead      atomic.Int64             // for the progress bar
-	sourceBytes    int64                    // size of the source log in bytes
-	bucket         string                   // location of the old cluster's bucket, if it is known
-	tieredListings []repository.TieredSizes // the tiered objects in that bucket, if it was listed
-	result         rebuildReport
-	report         any // what --json prints; default: result
+	out, stderr     io.Writer // with --json, out is standard error, too
+	in              io.Reader
+	yes, json       bool
+	users, history  string                   // the values of --users and --history
+	acceptLoss      []string                 // the values of --accept-loss
+	schemasFrom     string                   // the value of --schemas-from
+	replacedCluster bool                     // the value of --replaced-cluster
+	bytesRead       atomic.Int64             // for the progress bar
+	sourceBytes     int64                    // size of the source log in bytes
+	bucket          string                   // the old cluster's --bucket, if it is known
+	tieredListings  []repository.TieredSizes // the tiered objects in that bucket, if it was listed
+	result          rebuildReport
+	report          any // what --json prints; default: result
 }
 
 // rebuildReport is the result that restore, recover and salvage print with --json.
@@ -59,6 +60,9 @@ type rebuildReport struct {
 	Users        *usersReport  `json:"users,omitempty"`         // which users the restored cluster has
 	AcceptedLoss []string      `json:"accepted_loss,omitempty"` // the risks that --accept-loss has allowed
 	*newLog                    // nil if this run has built none
+
+	// Replaced is set if a promoted standby has replaced the cluster of the backup.
+	Replaced *repository.Succession `json:"replaced,omitempty"`
 }
 
 // newLog is the part of the --json output that describes the log that restore, recover or salvage has built.
@@ -234,6 +238,10 @@ func (r *rebuilder) openSource(ctx context.Context, dir string, o rebuild.Option
 	if err != nil {
 		return nil, err
 	}
+	if src.Promoting() {
+		return nil, errors.Join(fmt.Errorf("the promotion of this standby was interrupted: "+
+			"start the server with %s, which finishes it", dir), src.Close())
+	}
 	// If the old cluster required authentication, the new one must too.
 	if _, err := os.Stat(filepath.Join(dir, server.AuthRequiredFile)); err == nil {
 		requireAuthentication(src)
@@ -386,6 +394,12 @@ func (r *rebuilder) recover(ctx context.Context, from, dir string) error {
 			return false, fmt.Errorf(
 				"nothing to recover: no other node has belonged to this log. Start it with: zue-server <port> %s", dir)
 		}
+		// A standby deletes the log that it has kept as soon as the new one is complete, and as long.
+		if kept := rebuild.Kept(vfs.OS{}, from, src.Cluster); kept.CommitIndex > 0 {
+			return false, fmt.Errorf("this standby was copying the log again, and has kept a complete one: "+
+				"start the node, and run \"zue-client cluster promote\", or add --from %s",
+				rebuild.KeptPath(from, kept))
+		}
 		if len(src.Damage) > 0 {
 			r.printDamage(src)
 		}
@@ -404,6 +418,10 @@ Node %d becomes the only member of a new cluster.
   and start them instead: then nothing is lost.
 - The old log is kept in %s.
 `, src.Peer.Node(), formatNodes(others), old)
+		if src.Standby() {
+			fmt.Fprintln(r.out, `- This node is a standby. If it can start, run "zue-client cluster promote" instead:
+  after recover, the old nodes do not stop when they return, and the backup needs a new prefix.`)
+		}
 		return true, nil
 	})
 }

@@ -54,6 +54,9 @@ func (r *rebuilder) planRestore(ctx context.Context, source string, point rebuil
 	if err != nil {
 		return nil, nil, err
 	}
+	if err := r.refuseReplaced(ctx, b); err != nil {
+		return nil, nil, err
+	}
 	// If cloned servers have uploaded diverging logs, --history selects one.
 	if err := contents.ChooseHistory(ctx, r.history, transfer); err != nil {
 		return nil, nil, explainRepository(err)
@@ -63,7 +66,7 @@ func (r *rebuilder) planRestore(ctx context.Context, source string, point rebuil
 	}
 	r.sourceBytes = plan.Size()
 	if isContinuous(plan) { // the same bucket also holds the cluster's tiered records
-		r.bucket = b.String()
+		r.bucket = repository.ConfiguredLocation(b.String(), plan.BaseBackup.Cluster)
 		r.tieredListings = []repository.TieredSizes{contents.Tiered()}
 	}
 	fmt.Fprintf(r.out, "Using base backup %s and %s: %s.\n", plan.BaseBackup.Name,
@@ -165,6 +168,9 @@ func (r *rebuilder) restoreRepository(
 		src = s
 		aborted = abortedIn(s)
 		s.NewNodeID = node
+		if len(src.Promotions()) > 0 { // the listing of the folder does not have the objects that are not copied yet
+			r.listTiered(ctx, src)
+		}
 		r.printSource(src)
 		err := r.restoreUsers(ctx, src, contents)
 		r.bytesRead.Store(0)

@@ -29,7 +29,8 @@ func restoreCommand() *cobra.Command {
 <data_dir> must not exist, or be empty; it may be a mount point. Only their owner and group can read the new files.
 
 In a bucket or a directory with several backups, restore chooses the one that it needs. To choose one yourself,
-append base/ and its name, as "zue-client backup list" prints it.
+append base/ and its name, as "zue-client backup list" prints it. After the promotion of a standby, the backup continues
+in the folder cluster-<id> of the bucket. restore refuses the replaced cluster's backup, and names that folder.
 
 The new cluster gets the newest users, passwords, permissions and tokens that <backup> has, even if its records are from
 an earlier point, so that nothing that was revoked becomes valid again. After an intrusion, use --users restored.`,
@@ -63,6 +64,8 @@ an earlier point, so that nothing that was revoked becomes valid again. After an
 		"`which` users to keep: newest (the last ones in the backup) or restored (those of the restored point)")
 	cmd.Flags().StringSliceVar(&r.acceptLoss, "accept-loss", nil,
 		"continue despite this `loss`: users (the backup is missing some changes to users)")
+	cmd.Flags().BoolVar(&r.replacedCluster, "replaced-cluster", false,
+		"restore the backup although a promoted standby has replaced its cluster")
 	r.addHistoryFlag(cmd)
 	return cmd
 }
@@ -145,9 +148,7 @@ func (r *rebuilder) restoreFiles(
 	if len(src.Damage) > 0 {
 		return nil, core.Identity{}, fmt.Errorf("the backup is damaged: %w; use another backup", src.Damage[0])
 	}
-	if err := r.listTiered(ctx, src); err != nil {
-		r.warn(fmt.Sprintf("cannot tell whether the bucket still has the tiered records: %v", err))
-	}
+	r.listTiered(ctx, src)
 	r.printSource(src)
 	if err := r.restoreUsers(ctx, src, nil); err != nil {
 		return nil, core.Identity{}, err

@@ -11,6 +11,7 @@ import (
 	"github.com/zue-log/zue/internal/location"
 	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/replication/rebuild"
+	"github.com/zue-log/zue/storage/bucket"
 	"github.com/zue-log/zue/storage/repository"
 )
 
@@ -61,23 +62,35 @@ func bucketURL(name string) string {
 	return "file://" + path
 }
 
-// listTiered lists the bucket of a data directory with tiered records, so that printTiered can warn of missing objects.
-func (r *rebuilder) listTiered(ctx context.Context, src *rebuild.Source) error {
+// listTiered lists the bucket of a log with tiered records, so that printTiered can warn of missing objects.
+func (r *rebuilder) listTiered(ctx context.Context, src *rebuild.Source) {
 	if objects, _, _ := src.Objects(); objects == 0 || r.bucket == "" {
-		return nil
+		return
 	}
+	listings, err := listTieredBuckets(ctx, src, r.bucket)
+	if err != nil {
+		r.warn(fmt.Sprintf("cannot tell whether the bucket still has the tiered records: %v", err))
+	}
+	r.tieredListings = listings
+}
+
+// listTieredBuckets lists the tiered objects in each part of the named bucket that the cluster of src uses.
+func listTieredBuckets(ctx context.Context, src *rebuild.Source, name string) ([]repository.TieredSizes, error) {
 	ctx, cancel := context.WithTimeout(ctx, listTimeout)
 	defer cancel()
-	b, err := location.Open(ctx, r.bucket, defaultFileMode)
+	configured, err := location.Open(ctx, name, defaultFileMode)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	listed, err := repository.ListTiered(ctx, b)
-	if err != nil {
-		return err
+	var listings []repository.TieredSizes
+	for _, b := range tieredBuckets(ctx, src, []bucket.Bucket{configured}) {
+		listed, err := repository.ListTiered(ctx, b)
+		if err != nil {
+			return nil, err
+		}
+		listings = append(listings, listed)
 	}
-	r.tieredListings = append(r.tieredListings, listed)
-	return nil
+	return listings, nil
 }
 
 // printTieredNextSteps tells the operator how to start a server whose new log still refers to tiered records in the old
@@ -95,6 +108,9 @@ func (r *rebuilder) printTieredNextSteps(dir string) {
 			"or while you may need records that the new log does not have.")
 		fmt.Fprintln(r.out, `Keep the old prefix until "zue-client status" no longer says that it is needed, `+
 			`and "zue-server verify <new prefix>" succeeds.`)
+	}
+	if r.result.Replaced != nil {
+		fmt.Fprintln(r.out, "Never delete the folders cluster-* in the old prefix: the promoted cluster uses them.")
 	}
 	fmt.Fprintf(r.out, "Start the server with: zue-server <port> %s --bucket <new prefix> --former-bucket %s\n",
 		dir, old)

@@ -38,6 +38,9 @@ To check only one base backup and what follows it, append base/ and its name.`,
 			v := &rebuild.Verifier{
 				History:  r.history,
 				Transfer: repository.Transfer{Parallel: parallelDownloads, Progress: r.addProgress},
+				Locate: func(src *rebuild.Source, named []bucket.Bucket) []bucket.Bucket {
+					return tieredBuckets(ctx, src, named)
+				},
 			}
 			if current != "" {
 				if v.Bucket, err = openLocation(ctx, "--bucket", current); err != nil {
@@ -85,6 +88,8 @@ type backupContents struct {
 	Topics      []backupTopic `json:"topics"`
 	Tiered      *tieredReport `json:"tiered,omitempty"`
 	InFormer    int           `json:"objects_in_former_bucket,omitempty"`
+	// Replaced is set if a promoted standby has replaced the cluster, so that the backup is out of date.
+	Replaced *repository.Succession `json:"replaced,omitempty"`
 }
 
 // backupTopic describes one topic of a verified backup.
@@ -111,6 +116,7 @@ func (r *rebuilder) verify(ctx context.Context, v *rebuild.Verifier, path string
 		r.bucket = verdict.Bucket.String()
 	}
 	if verdict.Newest != nil {
+		r.bucket = repository.ConfiguredLocation(r.bucket, repository.Cluster(verdict.Newest.Cluster))
 		r.printSource(verdict.Newest)
 	}
 	if len(verdict.Problems) == 0 {
@@ -157,6 +163,7 @@ func (r *rebuilder) verifyRepository(ctx context.Context, v *rebuild.Verifier, p
 		return nil, err
 	}
 	fmt.Fprintf(r.out, "Reading %s ...\n", b)
+	r.warnIfReplaced(ctx, b)
 	const unknownSize = -1
 	stopProgress := r.showProgress("verifying", unknownSize)
 	defer stopProgress()
@@ -173,11 +180,15 @@ func (r *rebuilder) reportVerified(path string, verdict *rebuild.Verdict) error 
 	c := backupContents{
 		Cluster: fmt.Sprintf("%016x", src.Cluster), FirstOffset: src.First.Offset, EndOffset: src.End.Offset,
 		Bytes: cmp.Or(verdict.Bytes, r.sourceBytes), Tiered: r.result.Tiered, InFormer: verdict.InFormer,
+		Replaced: r.result.Replaced,
 	}
 	if !src.MaxTimestamp.IsZero() {
 		c.Newest = &src.MaxTimestamp
 	}
-	if c.InFormer > 0 {
+	if c.InFormer > 0 && len(src.Promotions()) > 0 {
+		fmt.Fprintf(r.out, "The backups of the earlier clusters are still needed for %s. Do not delete them.\n",
+			units.Count(c.InFormer, "tiered object"))
+	} else if c.InFormer > 0 {
 		fmt.Fprintf(r.out, "The former bucket is still needed for %s. Do not delete it.\n",
 			units.Count(c.InFormer, "tiered object"))
 	}

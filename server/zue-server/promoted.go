@@ -1,0 +1,92 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"github.com/zue-log/zue/internal/location"
+	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/replication/rebuild"
+	"github.com/zue-log/zue/replication/upload"
+	"github.com/zue-log/zue/storage/bucket"
+	"github.com/zue-log/zue/storage/repository"
+)
+
+// A promoted cluster keeps its --bucket, but uses the folder cluster-<id> in it, while the backup of the replaced
+// cluster stays at the top. This file keeps the offline commands from confusing the two. See docs/internals/standby.md.
+
+// findSuccession returns the cluster that has replaced the one whose backup is in b, or nil.
+func findSuccession(ctx context.Context, b bucket.Bucket) (*repository.Succession, error) {
+	open := func(name string) (bucket.Bucket, error) { return location.Open(ctx, name, defaultFileMode) }
+	succession, err := repository.FindSuccession(ctx, b, open)
+	if err != nil {
+		return nil, fmt.Errorf("check whether a promoted standby has replaced the cluster of %s: %w", b, err)
+	}
+	return succession, nil
+}
+
+// refuseReplaced keeps restore from using the backup of a replaced cluster without --replaced-cluster. The operator has
+// probably just copied the value of --bucket, and would get a cluster that is months out of date.
+func (r *rebuilder) refuseReplaced(ctx context.Context, b bucket.Bucket) (err error) {
+	r.result.Replaced, err = findSuccession(ctx, b)
+	switch {
+	case err != nil && r.replacedCluster:
+		r.warn(err.Error())
+	case err != nil:
+		return fmt.Errorf("%w; to restore this backup in any case, add --replaced-cluster", err)
+	case r.result.Replaced != nil && r.replacedCluster:
+		r.warn(r.result.Replaced.String() + "; users and permissions that the new cluster has revoked are valid again")
+	case r.result.Replaced != nil:
+		return fmt.Errorf("%s; restore that one, or add --replaced-cluster to get the old cluster with its old users",
+			r.result.Replaced)
+	}
+	return nil
+}
+
+// warnIfReplaced says that the backup in b is out of date, if a promoted standby has replaced its cluster.
+func (r *rebuilder) warnIfReplaced(ctx context.Context, b bucket.Bucket) {
+	succession, err := findSuccession(ctx, b)
+	if err != nil {
+		r.warn(err.Error())
+	} else if succession != nil {
+		r.result.Replaced = succession
+		r.warn(succession.String())
+	}
+}
+
+// tieredBuckets returns all places in which the tiered objects of src may be, beginning with the repository of its
+// cluster. named has that repository or the cluster's --bucket, followed by its former buckets. After a promotion, the
+// objects that are not copied yet are at the top of the bucket, or in the folder of an earlier promoted cluster.
+func tieredBuckets(ctx context.Context, src *rebuild.Source, named []bucket.Bucket) []bucket.Bucket {
+	own := upload.RepositoryOf(named[0], src.Cluster)
+	configured := repository.ConfiguredLocation(own.String(), repository.Cluster(src.Cluster))
+	if top, err := location.Open(ctx, configured, defaultFileMode); err == nil { // it fails only for a mistyped name
+		named = append(slices.Clone(named), top)
+	}
+	all := []bucket.Bucket{own}
+	add := func(b bucket.Bucket) {
+		if !slices.ContainsFunc(all, func(known bucket.Bucket) bool { return known.String() == b.String() }) {
+			all = append(all, b)
+		}
+	}
+	for _, b := range named {
+		if core.IsPromoted(src.Cluster) && b.String() == own.String() {
+			continue // the other folders are next to this one, not inside it
+		}
+		for _, p := range slices.Backward(src.Promotions()) {
+			add(upload.RepositoryOf(b, p.Cluster))
+		}
+		add(b)
+	}
+	return all
+}
+
+// backupURL returns the location of the continuous backup of a cluster, given its --bucket, or "" if that is "".
+func backupURL(ctx context.Context, configured string, clusterID uint64) string {
+	b, err := location.Open(ctx, configured, defaultFileMode)
+	if configured == "" || err != nil {
+		return bucketURL(configured)
+	}
+	return bucketURL(upload.RepositoryOf(b, clusterID).String())
+}
