@@ -109,8 +109,8 @@ func (in *instance) awaitUnusedBucket() {
 	reason := fmt.Sprintf("the bucket %s has the backup of an earlier cluster. "+
 		"The node joins that cluster if a member still runs. Otherwise, "+
 		"mount the data volumes, or run \"zue-server restore\" with an empty directory. For a new cluster, "+
-		"choose another prefix, "+
-		"or empty this one and run \"zue-server stay-separate %s\"", location, o.Dir)
+		"choose another prefix. If this one has no folder cluster-<id> of a promoted standby, "+
+		"you can also empty it, and run \"zue-server stay-separate %s\"", location, o.Dir)
 	in.cluster.HoldBootstrap(reason)
 	in.member.logger.Warn("this node does not start a new cluster, because "+reason, "node", o.Self)
 }

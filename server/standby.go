@@ -212,7 +212,7 @@ func (in *instance) pruneKeptLogs() {
 		current := core.CompleteLog{Cluster: st.Cluster, CommitIndex: st.Complete.CommitIndex}
 		err := rebuild.PruneKept(vfs.OS{}, in.member.opts.Dir, current)
 		if p, promoted := in.node.Catalog().Promotion(); promoted && err == nil {
-			former := core.CompleteLog{Cluster: p.Former, CommitIndex: p.End.Index}
+			former := core.CompleteLog{Cluster: p.Former, CommitIndex: p.CommitIndex}
 			err = rebuild.PruneKept(vfs.OS{}, in.member.opts.Dir, former)
 		}
 		failing.Log(in.member.logger, textOf(err))

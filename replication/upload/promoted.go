@@ -24,7 +24,8 @@ type ReplacedError struct{ catalog.Promotion }
 // Error implements error.
 func (e *ReplacedError) Error() string {
 	return fmt.Sprintf("%v: a standby was promoted to cluster %016x, and has replaced this cluster; "+
-		"uploads and deletions are paused; if that was a mistake, stop the other cluster, and delete the object %s",
+		"uploads and deletions are paused; if that was a mistake, stop the other cluster, "+
+		"and delete the object %s in this cluster's backup",
 		ErrConflict, e.Cluster, repository.MarkKey(repository.Cluster(e.Former)))
 }
 

@@ -173,8 +173,9 @@ func (r *rebuilder) leftovers(ctx context.Context, dir string, o leftoverOptions
 	}
 	defer src.Close() // only read, so the error does not matter
 	if len(src.Damage) > 0 {
-		return fmt.Errorf("%w: %w; use another node's log, or repair a copy of this one with \"zue-server recover\" "+
-			"or \"zue-server salvage\", and pass --from-offset", rebuild.ErrDamaged, src.Damage[0])
+		return fmt.Errorf("%w: %w; use another node's log, or copy this one without the file %s, "+
+			"run \"zue-server salvage\" on the copy, and pass --from-offset",
+			rebuild.ErrDamaged, src.Damage[0], cluster.SupersededFile)
 	}
 	r.printSource(src)
 	fork, err := r.findFork(ctx, src, promotion, o)

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/spf13/cobra"
+
 	"github.com/zue-log/zue/internal/location"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/replication/rebuild"
@@ -26,33 +28,29 @@ func findSuccession(ctx context.Context, b bucket.Bucket) (*repository.Successio
 	return succession, nil
 }
 
-// refuseReplaced keeps restore from using the backup of a replaced cluster without --replaced-cluster. The operator has
-// probably just copied the value of --bucket, and would get a cluster that is months out of date.
+// addReplacedFlag adds --replaced-cluster.
+func (r *rebuilder) addReplacedFlag(cmd *cobra.Command) {
+	cmd.Flags().BoolVar(&r.replacedCluster, "replaced-cluster", false,
+		"use the backup although a promoted standby has replaced its cluster")
+}
+
+// refuseReplaced refuses the backup of a replaced cluster without --replaced-cluster. The operator has probably just
+// copied the value of --bucket. A restore would then be months out of date, and a nightly verify would check the wrong
+// backup.
 func (r *rebuilder) refuseReplaced(ctx context.Context, b bucket.Bucket) (err error) {
 	r.result.Replaced, err = findSuccession(ctx, b)
 	switch {
 	case err != nil && r.replacedCluster:
 		r.warn(err.Error())
 	case err != nil:
-		return fmt.Errorf("%w; to restore this backup in any case, add --replaced-cluster", err)
+		return fmt.Errorf("%w; to use this backup in any case, add --replaced-cluster", err)
 	case r.result.Replaced != nil && r.replacedCluster:
-		r.warn(r.result.Replaced.String() + "; users and permissions that the new cluster has revoked are valid again")
+		r.warn(r.result.Replaced.String() + "; it still has the users and permissions that were revoked since")
 	case r.result.Replaced != nil:
-		return fmt.Errorf("%s; restore that one, or add --replaced-cluster to get the old cluster with its old users",
+		return fmt.Errorf("%s; use that one, or add --replaced-cluster if you mean the old cluster",
 			r.result.Replaced)
 	}
 	return nil
-}
-
-// warnIfReplaced says that the backup in b is out of date, if a promoted standby has replaced its cluster.
-func (r *rebuilder) warnIfReplaced(ctx context.Context, b bucket.Bucket) {
-	succession, err := findSuccession(ctx, b)
-	if err != nil {
-		r.warn(err.Error())
-	} else if succession != nil {
-		r.result.Replaced = succession
-		r.warn(succession.String())
-	}
 }
 
 // tieredBuckets returns all places in which the tiered objects of src may be, beginning with the repository of its

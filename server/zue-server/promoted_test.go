@@ -43,16 +43,20 @@ func TestBucketAfterPromotion(t *testing.T) {
 
 	t.Run("the replaced cluster's backup", func(t *testing.T) {
 		for _, source := range []string{top, "file://" + top, filesWith(t, top+"/base/*", "")[0]} {
-			require.Contains(t, fails(t, "restore", source, t.TempDir()), " is in "+folder+"; restore that one")
+			require.Contains(t, fails(t, "restore", source, t.TempDir()), " is in "+folder+"; use that one")
 		}
 		require.Contains(t, succeeds(t, "restore", top, t.TempDir(), "--replaced-cluster"),
 			"Never delete the folders cluster-*")
-		require.Contains(t, succeeds(t, "verify", top), " is in "+folder+".\n")
-		require.Contains(t, succeeds(t, "verify", top, "--json"), `"location":"`+folder+`"`)
+		require.Contains(t, fails(t, "verify", top), " is in "+folder+"; use that one")
+		require.Contains(t, succeeds(t, "verify", top, "--json", "--replaced-cluster"), `"location":"`+folder+`"`)
 		var out strings.Builder
 		small := location.CheckOptions{LargeBytes: 100, ListedObjects: 3}
 		require.NoError(t, printBucketCheck(t.Context(), &out, bucket.Dir{Path: top}, small))
 		require.Contains(t, out.String(), " is in "+folder+".")
+	})
+
+	t.Run("the replaced cluster's log", func(t *testing.T) {
+		require.Contains(t, fails(t, "recover", s.dir, "--yes"), "zue-server leftovers")
 	})
 
 	t.Run("a mistaken promotion", func(t *testing.T) {

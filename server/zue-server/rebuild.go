@@ -27,6 +27,7 @@ import (
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/replication/rebuild"
 	"github.com/zue-log/zue/server"
+	"github.com/zue-log/zue/server/internal/cluster"
 	"github.com/zue-log/zue/server/internal/txn"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/repository"
@@ -346,6 +347,10 @@ func (r *rebuilder) replace(
 	// If an earlier run was interrupted after building the new log, only finish that run.
 	if resumed, err := r.resume(dir); resumed || err != nil {
 		return err
+	}
+	// The result would have a new cluster id, so nothing could keep it from accepting appends beside the promoted one.
+	if refusal, _ := cluster.ReadRefusal(dir); refusal != nil && refusal.Promotion != nil {
+		return fmt.Errorf("nothing was changed: %w", cluster.CheckSuperseded(dir))
 	}
 	src, err := r.openSource(ctx, sourceDir, rebuild.Options{Salvage: true})
 	if err != nil {

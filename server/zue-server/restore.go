@@ -64,8 +64,7 @@ an earlier point, so that nothing that was revoked becomes valid again. After an
 		"`which` users to keep: newest (the last ones in the backup) or restored (those of the restored point)")
 	cmd.Flags().StringSliceVar(&r.acceptLoss, "accept-loss", nil,
 		"continue despite this `loss`: users (the backup is missing some changes to users)")
-	cmd.Flags().BoolVar(&r.replacedCluster, "replaced-cluster", false,
-		"restore the backup although a promoted standby has replaced its cluster")
+	r.addReplacedFlag(cmd)
 	r.addHistoryFlag(cmd)
 	return cmd
 }

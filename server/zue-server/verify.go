@@ -61,6 +61,7 @@ To check only one base backup and what follows it, append base/ and its name.`,
 	cmd.Flags().StringSliceVar(&former, "former-bucket", nil,
 		"read the tiered records that are not in the bucket from these `locations`")
 	r.addHistoryFlag(cmd)
+	r.addReplacedFlag(cmd)
 	return cmd
 }
 
@@ -163,7 +164,9 @@ func (r *rebuilder) verifyRepository(ctx context.Context, v *rebuild.Verifier, p
 		return nil, err
 	}
 	fmt.Fprintf(r.out, "Reading %s ...\n", b)
-	r.warnIfReplaced(ctx, b)
+	if err := r.refuseReplaced(ctx, b); err != nil {
+		return nil, err
+	}
 	const unknownSize = -1
 	stopProgress := r.showProgress("verifying", unknownSize)
 	defer stopProgress()

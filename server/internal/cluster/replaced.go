@@ -68,13 +68,13 @@ func (s Seen) ignores(p catalog.Promotion) bool {
 // explainPromotion returns an error that tells the operator of a replaced cluster what to do with the data directory.
 func explainPromotion(p *catalog.Promotion, dir string) error {
 	return fmt.Errorf("%w: a standby was promoted to cluster %016x, which has replaced this one. "+
-		"This log may have the only copy of the records from global offset %d on: "+
-		"run \"zue-server leftovers %[4]s\" to list and export them. "+
-		"To make this node a standby of the new cluster, run \"zue-server rejoin %[4]s\", "+
+		"This log may have the only copy of the newest records: "+
+		"run \"zue-server leftovers %s\" to list and export them. "+
+		"To make this node a standby of the new cluster, run \"zue-server rejoin %[3]s\", "+
 		"which keeps the present log in a subdirectory, start the server again, "+
 		"and run \"zue-client cluster add --standby\". "+
-		"If the promotion was a mistake, stop the new cluster, and run \"zue-server stay-separate %[4]s\"",
-		ErrSuperseded, p.Cluster, p.End.Offset, dir)
+		"If the promotion was a mistake, stop the new cluster, and run \"zue-server stay-separate %[3]s\"",
+		ErrSuperseded, p.Cluster, dir)
 }
 
 // Switch makes these nodes the voters, and all others standbys.

@@ -232,7 +232,7 @@ func (a *app) checkNewcomer(ctx context.Context, poll *statusPoll, n newcomer) (
 type joinProgress struct {
 	voter    bool   // the node is a voter, and has replaced any other machine with its id
 	caughtUp bool   // the node has caught up, but is still a learner
-	standby bool // the node is a standby, and could be promoted
+	standby  bool   // the node is a standby, and could be promoted
 	state    string // a description for the user, which changes whenever the node makes progress
 }
 

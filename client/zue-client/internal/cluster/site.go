@@ -263,7 +263,9 @@ func (a *app) awaitPromotion(ctx context.Context, address string, before *api.St
 	if failure != "" {
 		return errors.New(failure)
 	}
-	isMarked := func(st *api.Status) bool { return st.Promotion != nil && (!st.Promotion.MarkPending || st.Bucket == nil) }
+	isMarked := func(st *api.Status) bool {
+		return st.Promotion != nil && (!st.Promotion.MarkPending || st.Bucket == nil)
+	}
 	if marked, err := a.awaitStatus(ctx, address, markWait, isMarked); err == nil {
 		st = marked
 	}
