@@ -66,7 +66,8 @@ func metadata(s *session, r *kmsg.MetadataRequest, resp *kmsg.MetadataResponse) 
 	// the connection has been closed.
 	s.closing = s.rackAware && cluster.leader < 0
 	resp.ClusterID, resp.ControllerID, resp.Brokers = &cluster.clusterID, cluster.leader, cluster.nodes
-	// List the nodes that are down too, because librdkafka hangs if its coordinator disappears from the list.
+	// List the nodes that are down too, because librdkafka hangs if its coordinator disappears from the list. For
+	// the same reason, list the standbys: a switch of sites turns the coordinator into one.
 	if s.librdkafka && r.Version >= 13 && len(r.Topics) > 0 {
 		resp.Brokers = s.advertisedNodes(c.Nodes().Nodes)
 	}

@@ -44,7 +44,7 @@ func describeCluster(s *session, r *kmsg.DescribeClusterRequest, resp *kmsg.Desc
 	if r.IncludeClusterAuthorizedOperations {
 		resp.ClusterAuthorizedOperations = clusterOperations(&s.caller)
 	}
-	for _, n := range s.advertisedNodes(s.caller.Nodes().Nodes) {
+	for _, n := range s.advertisedNodes(withoutStandbys(s.caller.Nodes())) {
 		fenced := cluster.find(n.NodeID) == nil
 		if !fenced || r.IncludeFencedBrokers {
 			resp.Brokers = append(resp.Brokers, kmsg.DescribeClusterResponseBroker{

@@ -95,12 +95,17 @@ func (cluster *clusterView) find(id int32) *node {
 	return nil
 }
 
+// withoutStandbys returns the nodes that count as brokers. Standbys do not, because they are far away.
+func withoutStandbys(c *api.ClusterStatus) []api.NodeStatus {
+	isStandby := func(n api.NodeStatus) bool { return slices.Contains(c.Standbys, n.Node) }
+	return slices.DeleteFunc(slices.Clone(c.Nodes), isStandby)
+}
+
 // liveNodes returns the nodes to advertise. Like Kafka, it omits nodes that are down, because some client calls need a
 // response from every listed node. If this node cannot reach a majority, it may be the one that is cut off, so all
-// nodes are returned. Standbys are never advertised, because they are far away.
+// nodes are returned.
 func liveNodes(c *api.ClusterStatus) (live []api.NodeStatus) {
-	isStandby := func(n api.NodeStatus) bool { return slices.Contains(c.Standbys, n.Node) }
-	all := slices.DeleteFunc(slices.Clone(c.Nodes), isStandby)
+	all := withoutStandbys(c)
 	voters := 0
 	for _, n := range all {
 		if n.Connected || n.Node == c.Leader {
