@@ -145,6 +145,8 @@ func (b *Broker) currentProblems() (found [numReasons]string) {
 	}
 	// st.Refusal is the error that an append would get now.
 	switch {
+	case st.Role == core.RoleStandby:
+		// The cluster accepts appends whether or not its standby can reach the leader.
 	case timeWithoutLeader(&st) > leaderlessAfter:
 		found[noLeader] = "no leader is known, or it cannot be reached"
 	case errors.Is(st.Refusal, core.ErrDiskFull) && st.Alone:

@@ -52,7 +52,7 @@ func validAddress(address string) string {
 
 // addressWarnings returns a warning for each connected node that advertises the same address as this node, or that has
 // no external listener although this node has one.
-func (c *Cluster) addressWarnings(links map[core.NodeID]peerLink) (w []string) {
+func (c *Cluster) addressWarnings(links map[core.NodeID]peerLink, standbys []core.NodeID) (w []string) {
 	self := c.opts.Self
 	own := c.OwnAnnouncement()
 	for _, n := range c.memberList() {
@@ -63,6 +63,8 @@ func (c *Cluster) addressWarnings(links map[core.NodeID]peerLink) (w []string) {
 			w = append(w, fmt.Sprintf(
 				"nodes %d and %d announce the same address: give each its own --advertise and --external-advertise",
 				min(n.ID, self), max(n.ID, self)))
+		case slices.Contains(standbys, self) || slices.Contains(standbys, n.ID):
+			// Clients are not sent to a standby, and the two sites may be reached in different ways.
 		case a.External == "" && own.External != "":
 			w = append(w, fmt.Sprintf(
 				"node %d has no external listener, so external clients cannot reach it: "+

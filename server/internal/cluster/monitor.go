@@ -82,7 +82,7 @@ func (c *Cluster) Refresh() {
 }
 
 // logInSync logs and counts the replicas that got in sync or fell out of sync, and returns those in sync now. It
-// returns nil unless the node leads.
+// ignores standbys, and returns nil unless the node leads.
 func (c *Cluster) logInSync(st *core.Status, wasInSync map[core.PeerID]bool) map[core.PeerID]bool {
 	if st.Role != core.RoleLeader {
 		return nil
@@ -90,6 +90,10 @@ func (c *Cluster) logInSync(st *core.Status, wasInSync map[core.PeerID]bool) map
 	inSync := map[core.PeerID]bool{}
 	for i := range st.Replicas {
 		r := &st.Replicas[i]
+		if r.Standby != nil {
+			delete(wasInSync, r.Peer) // a switch may just have made it a standby
+			continue
+		}
 		if r.InSync {
 			inSync[r.Peer] = true
 		}

@@ -187,7 +187,7 @@ func (c *Cluster) warnings(s *core.Status, links map[core.NodeID]peerLink, sync 
 		warn(linked && !l.up, "no connection to %s since %s%s",
 			c.formatNodes([]core.NodeID{n.ID}), l.downSince.UTC().Format(time.RFC3339), trouble)
 	}
-	w = append(w, c.addressWarnings(links)...)
+	w = append(w, c.addressWarnings(links, s.Standbys)...)
 	warn(s.Damage > 0, "the log is damaged in %s: the node is repairing it with copies from other nodes",
 		units.Count(s.Damage, "place"))
 	warn(s.FailedRepairs > 0,
