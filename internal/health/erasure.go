@@ -42,6 +42,9 @@ func (c *Cluster) erasure() (found []Problem) {
 			add("node %d: a backup in progress keeps the files of removed records open: let it finish, or end it", n.ID)
 		}
 		for _, dir := range e.OldDirectories {
+			if s := n.Status.Standby; s != nil && path.Base(s.KeptLog) == path.Base(dir) {
+				continue // standbyProblems reports it
+			}
 			if !slices.ContainsFunc(n.Status.Warnings, func(w string) bool { return strings.Contains(w, dir) }) {
 				add("node %d: %s", n.ID, oldDirectoryProblem(dir))
 			}
@@ -65,6 +68,10 @@ var slowTopicProblems = map[string]string{
 func oldDirectoryProblem(dir string) string {
 	if strings.HasPrefix(path.Base(dir), "superseded-") {
 		return dir + ` may have the only copy of acknowledged records: read them with "zue-server restore" before you delete it`
+	}
+	if strings.HasPrefix(path.Base(dir), "standby-") {
+		return dir + " is a log that the node kept as a standby, and normally deletes by itself: " +
+			"if it stays, delete it only when the node has a complete log of the same cluster"
 	}
 	return dir + " is a former data directory, and keeps records that were removed since: delete it when you have checked that no records are missing"
 }
@@ -125,6 +132,9 @@ func (c *Cluster) absentNodes() string {
 	}
 	var ids []string
 	for _, r := range c.Leader.Cluster.Replicas {
+		if r.Overdue || c.standbyKeepsUp(r.Node) {
+			continue // cleaning is not waiting for this standby
+		}
 		node := c.Node(r.Node)
 		absent := !r.InSync || node == nil || node.Status == nil
 		if id := fmt.Sprint(r.Node); absent && !slices.Contains(ids, id) {

@@ -93,8 +93,12 @@ func (c *Cluster) Replica(id uint16) (found *api.ReplicaStatus) {
 	}
 	for i := range c.Leader.Cluster.Replicas {
 		// A node that rejoins after losing data gets a new Raft identity, so it can be listed twice for a while. Prefer
-		// the entry that is in sync.
-		if r := &c.Leader.Cluster.Replicas[i]; r.Node == id && (found == nil || r.InSync) {
+		// the entry that is in sync, and otherwise the one that the leader has heard from last.
+		r := &c.Leader.Cluster.Replicas[i]
+		if r.Node != id {
+			continue
+		}
+		if found == nil || r.InSync || !found.InSync && r.LastContactMillis < found.LastContactMillis {
 			found = r
 		}
 	}

@@ -66,9 +66,16 @@ func (c *Cluster) Warnings() []string {
 		}
 	}
 	for _, n := range c.Nodes {
+		if n.Err != nil && c.standbyKeepsUp(n.ID) {
+			continue // it is at another site, which this machine does not have to reach
+		}
 		if n.Err != nil && c.outOfReach(n.ID) {
 			add("this machine cannot reach node %d at %s, but other nodes can (%v): %s",
 				n.ID, cmp.Or(n.Address, "any address"), n.Err, AddressAdvice)
+			continue
+		}
+		if n.Err != nil && c.IsStandby(n.ID) {
+			add("%s; it is a standby, so appends continue, but the second site is falling behind", n.NoResponse())
 			continue
 		}
 		if n.Err != nil {
@@ -96,20 +103,20 @@ func (c *Cluster) Warnings() []string {
 	if c.needsLeader() {
 		add("no node leads, so appends fail: an election takes a few seconds; if this lasts longer, start more nodes")
 	}
-	for _, warning := range c.bucketWarnings() {
+	for _, warning := range slices.Concat(c.bucketWarnings(), c.standbyWarnings()) {
 		add("%s", warning)
 	}
 	return out
 }
 
 // needsLeader reports whether the operator should be warned that no leader has responded. There is no such warning if
-// the only node is still waiting to join a cluster, or if there is a leader that only this machine cannot reach.
+// the only node is still waiting to join a cluster, or if there is or may be a leader that this machine cannot reach.
 func (c *Cluster) needsLeader() bool {
 	waitsAlone := len(c.Nodes) == 1 && c.Nodes[0].Status != nil && c.Nodes[0].Status.Role == api.RoleWaiting
 	leaderOutOfReach := slices.ContainsFunc(c.Nodes, func(n Node) bool {
 		return n.Status != nil && c.outOfReach(n.Status.Cluster.Leader)
 	})
-	return c.Leader == nil && !waitsAlone && !leaderOutOfReach
+	return c.Leader == nil && !waitsAlone && !leaderOutOfReach && !c.OnlyStandbysRespond()
 }
 
 // outOfReach reports whether this machine cannot connect to a node, although another node is connected to it.
@@ -136,7 +143,7 @@ func (c *Cluster) Problems() (found []Problem) {
 	fullDisks, scarceResources := c.resourceProblems()
 	return slices.Concat(found, fullDisks, c.droppedJobs(), c.cuts(), c.Bucket(), c.Tier(), c.Transactions(),
 		c.delayedJobs(), scarceResources, c.certificates(), c.bootstrapProblems(), c.erasure(), c.Lagging(),
-		c.differences())
+		c.Promotion(), c.differences())
 }
 
 // resourceProblems reports the nodes that are short of disk space or file descriptors, or have recently reached one of
@@ -171,13 +178,18 @@ func (c *Cluster) resourceProblems() (urgent, minor []Problem) {
 	return urgent, minor
 }
 
-// Lagging returns a problem for each node that responds, but is not in sync with the leader.
+// Lagging returns a problem for each node that responds, but is not in sync with the leader, and for each standby
+// that is still copying the log.
 func (c *Cluster) Lagging() (found []Problem) {
+	found = c.standbyProblems()
 	if c.Leader == nil {
-		return nil
+		return found
 	}
 	for i := range c.Leader.Cluster.Replicas {
 		r := &c.Leader.Cluster.Replicas[i]
+		if c.IsStandby(r.Node) {
+			continue
+		}
 		if n := c.Node(r.Node); r.InSync || n == nil || n.Status == nil {
 			continue // a node that does not respond is a problem already
 		}
@@ -200,10 +212,14 @@ func (c *Cluster) differences() (found []Problem) {
 	// differ adds a problem unless the function value returns the same text for all responding nodes.
 	differ := func(what, advice string, value func(*api.Status) string) {
 		nodes := map[string][]string{}
+		valuesOfVoters := map[string]bool{} // also has those of nodes that are about to vote
 		for _, n := range c.Nodes {
 			if n.Status != nil {
 				v := value(n.Status)
 				nodes[v] = append(nodes[v], fmt.Sprint(n.ID))
+				if !c.IsStandby(n.ID) {
+					valuesOfVoters[v] = true
+				}
 			}
 		}
 		if len(nodes) > 1 {
@@ -214,7 +230,8 @@ func (c *Cluster) differences() (found []Problem) {
 			text := fmt.Sprintf("%s differs: %s: %s", what, strings.Join(parts, "; "), advice)
 			// A leader with other flags for single sign-on locks out all of its users.
 			urgent := slices.Contains(deletingFlags, what) || strings.HasPrefix(what, "--oidc-")
-			found = append(found, Problem{Urgent: urgent, Text: text})
+			// A standby's flags matter only once it leads. It warns by itself if its retention is shorter.
+			found = append(found, Problem{Urgent: urgent && len(valuesOfVoters) > 1, Text: text})
 		}
 	}
 	differ("the version", "install the same release on all nodes", func(st *api.Status) string { return st.Version })

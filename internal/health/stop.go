@@ -24,6 +24,9 @@ func (c *Cluster) Obstacles(node uint16) (reasons []string) {
 		addReason("node %d is not in this cluster", node)
 		return reasons
 	}
+	if c.Leader != nil && c.IsStandby(node) {
+		return nil // appends never depend on a standby
+	}
 	// All other voters must be healthy.
 	for _, n := range c.Nodes {
 		if n.ID == node {
@@ -51,9 +54,10 @@ func (c *Cluster) Obstacles(node uint16) (reasons []string) {
 		addReason("%s", reason)
 	}
 	leader := c.Leader.Cluster
-	// The other members must agree with the leader on the cluster id, on the voters and on who leads.
+	// The other members must agree with the leader on the cluster id, on the voters and on who leads. A standby may
+	// be far behind, and need not agree.
 	for _, n := range c.Nodes {
-		if n.ID == node || n.Err != nil || !c.IsMember(n.ID) {
+		if n.ID == node || n.Err != nil || !c.IsMember(n.ID) || c.IsStandby(n.ID) {
 			continue
 		}
 		if other := n.Status.Cluster; other.ID != leader.ID {

@@ -62,7 +62,7 @@ func (c *Cluster) OnlyAccessToBucket(leaving ...uint16) string {
 	var leavingWithAccess uint16 // a node id, or 0 for none
 	othersLackAccess := false
 	for _, n := range c.Nodes {
-		if n.Status == nil {
+		if n.Status == nil || c.IsStandby(n.ID) { // a standby cannot take over from the leaving nodes
 			continue
 		}
 		b := n.Status.Bucket

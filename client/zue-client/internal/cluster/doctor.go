@@ -20,6 +20,7 @@ func (a *app) doctorCommand() *cobra.Command {
 		Long: `doctor asks all nodes of a cluster, or a single server, for their status, and looks for these problems:
 
   - nodes that do not respond, refuse appends or lag behind
+  - standbys that lag behind or cannot be promoted
   - damaged data and full disks
   - open transactions that block consumers
   - jobs that work queues have dropped

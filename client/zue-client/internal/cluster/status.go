@@ -115,10 +115,39 @@ func (a *app) statusText(st client.Status) []byte {
 	if st.Failed != "" {
 		t.Add("FAILED\t%s", cli.Printable(st.Failed))
 	}
+	addPromotion(&t, st.Promotion)
 	addBucket(&t, st.Bucket)
 	addTransactions(&t, &st.Transactions)
 	addTopics(&t, &st.Topics)
 	return []byte(t.String())
+}
+
+// addStandbys adds a line for each standby, with its lag according to the leader, and the time up to which the standby
+// itself knows its log to be complete. After the loss of the first site, only that time is known.
+func (poll *statusPoll) addStandbys(t *cli.Table) {
+	for _, id := range poll.Standbys() {
+		line := fmt.Sprintf("standby %d is behind by %s", id, health.StandbyLag(poll.Replica(id)))
+		switch own := poll.OwnStandbyStatus(id); {
+		case own == nil:
+		case !own.Complete:
+			line += "; it cannot be promoted until it has copied the log"
+		case !own.CompleteUpTo.IsZero():
+			line += "; its log is complete up to " + own.CompleteUpTo.Format(time.RFC3339)
+		}
+		t.Add("%s", line)
+	}
+}
+
+// addPromotion adds the origin of a cluster that a promotion has formed. p may be nil.
+func addPromotion(t *cli.Table, p *api.PromotionStatus) {
+	if p == nil {
+		return
+	}
+	t.Add("promoted from cluster %s (%s) at global offset %d; that cluster's records %s may be missing",
+		cli.Printable(p.FormerCluster), cli.Printable(p.Mode), p.EndOffset, missingRecords(p.CompleteUpTo))
+	if p.MarkPending {
+		t.Add("%s", health.MarkPendingProblem)
+	}
 }
 
 // addBucket adds the state of the continuous backup, if the server has one.
@@ -235,6 +264,8 @@ func (poll *statusPoll) text(warnings []string) []byte {
 	if st := poll.anyStatus(); st != nil {
 		t.Add("\nnode %d has %s live, %s removed but still on disk",
 			st.Cluster.Node, units.Size(st.LiveBytes), units.Size(st.DeadBytes))
+		poll.addStandbys(&t)
+		addPromotion(&t, st.Promotion)
 		addBucket(&t, st.Bucket)
 		addTransactions(&t, &st.Transactions)
 		addTopics(&t, &st.Topics)

@@ -27,7 +27,8 @@ func (a *app) verifyCommand() *cobra.Command {
 		Use:   "verify",
 		Short: "Compare the logs of all nodes",
 		Long: `verify checks that all nodes have the same log. The exit code is 1 if the logs differ, or if a node does not
-respond. --from and --to take global offsets, which number the records of all topics in the order of their appends.
+respond. A standby that is down or behind is skipped with a warning. --from and --to take global offsets, which number
+the records of all topics in the order of their appends.
 
 For the newest part of the log, verify only needs to compare hashes. Older segments that were cleaned, restored or
 transferred from another node are compared by reading all their records from every node. To skip them, set --from.
@@ -80,8 +81,8 @@ type nodePosition struct {
 	ChainHash string `json:"chain_hash"` // 16 hexadecimal digits, because some JSON readers round 64-bit numbers
 }
 
-// verify implements "cluster verify". The command exits with code 1 if the nodes' logs differ, or if a node does not
-// respond.
+// verify implements "cluster verify". The command exits with code 1 if the nodes' logs differ, or if a node other
+// than a standby does not respond.
 func (a *app) verify(ctx context.Context, s cli.Server, from, to uint64) error {
 	poll, v, err := a.compare(ctx, s, from, to)
 	// Retention and compaction may have removed entries since the nodes reported their offsets.
@@ -96,12 +97,15 @@ func (a *app) verify(ctx context.Context, s cli.Server, from, to uint64) error {
 			a.Warn("node %d not compared: %v", n.ID, n.Err)
 		} else if !hasLog(&n) {
 			a.Warn("node %d not compared: it is %s", n.ID, n.Status.Role)
+		} else if poll.isLaggingStandby(&n) {
+			a.Warn("node %d not compared: it is a standby that has not caught up", n.ID)
 		}
 	}
 	if err := a.Print(v.text(), v); err != nil {
 		return err
 	}
-	if !v.Same || slices.ContainsFunc(poll.Nodes, func(n health.Node) bool { return n.Err != nil }) {
+	isMissed := func(n health.Node) bool { return n.Err != nil && !poll.IsStandby(n.ID) }
+	if !v.Same || slices.ContainsFunc(poll.Nodes, isMissed) {
 		return program.ErrReported
 	}
 	return nil
@@ -113,6 +117,16 @@ func hasLog(n *health.Node) bool {
 		n.Status.Role != api.RoleWaiting &&
 		n.Status.Role != api.RoleJoining &&
 		n.Status.Role != api.RoleRemoved
+}
+
+// isLaggingStandby reports whether n, which has responded, is a standby that is copying the log or is not in sync. Its
+// log may end days ago, and comparing it would leave all newer records of the voters unchecked.
+func (poll *statusPoll) isLaggingStandby(n *health.Node) bool {
+	own, r := n.Status.Standby, poll.Replica(n.ID)
+	if n.Status.Role != api.RoleStandby || own == nil {
+		return false
+	}
+	return !own.Complete || own.KeptLog != "" || r != nil && !r.InSync
 }
 
 // compare compares the logs of all reachable nodes at the offsets [from, to), which count the records of all
@@ -129,7 +143,7 @@ func (a *app) compare(ctx context.Context, s cli.Server, from, to uint64) (*stat
 	var ranges []string
 	var statuses []*api.Status
 	for _, n := range poll.Nodes {
-		if !hasLog(&n) {
+		if !hasLog(&n) || poll.isLaggingStandby(&n) {
 			v.NotCompared = append(v.NotCompared, n.ID)
 			continue
 		}

@@ -1,0 +1,123 @@
+package health
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/zue-log/zue/internal/units"
+	"github.com/zue-log/zue/net/api"
+)
+
+// longStandbyLag is the lag at which a standby is reported even if it is missing only a few records. The alert
+// ZueStandbyLag uses the same limit.
+const longStandbyLag = time.Minute
+
+// Standbys returns the ids of the standbys, according to the leader or else to the first node that knows any.
+func (c *Cluster) Standbys() []uint16 {
+	if c.Leader != nil {
+		return c.Leader.Cluster.Standbys
+	}
+	for _, n := range c.Nodes {
+		if n.Status != nil && len(n.Status.Cluster.Standbys) > 0 {
+			return n.Status.Cluster.Standbys
+		}
+	}
+	return nil
+}
+
+// IsStandby reports whether a node is a standby, even if it has not responded.
+func (c *Cluster) IsStandby(id uint16) bool { return slices.Contains(c.Standbys(), id) }
+
+// StandbyLag returns text such as "2s (1.5 MiB)" for the leader's view of a standby. r may be nil.
+func StandbyLag(r *api.ReplicaStatus) string {
+	if r == nil || r.LagSeconds == nil || r.LagBytes == nil {
+		return "an unknown amount"
+	}
+	return fmt.Sprintf("%s (%s)", units.Duration(time.Duration(*r.LagSeconds)*time.Second), units.Size(*r.LagBytes))
+}
+
+// standbyKeepsUp reports whether the node is a standby that is connected to the leader, and has little lag.
+func (c *Cluster) standbyKeepsUp(id uint16) bool {
+	r := c.Replica(id)
+	if r == nil || !r.InSync || r.LagSeconds == nil || *r.LagSeconds >= longStandbyLag.Seconds() {
+		return false
+	}
+	return slices.ContainsFunc(c.Leader.Cluster.Nodes, func(n api.NodeStatus) bool {
+		return n.Node == id && n.Connected
+	})
+}
+
+// OnlyStandbysRespond reports whether all statuses come from standbys. They cannot tell a lost first site from a broken
+// link, so it is unknown whether the cluster accepts appends.
+func (c *Cluster) OnlyStandbysRespond() bool {
+	otherResponds := slices.ContainsFunc(c.Nodes, func(n Node) bool { return n.Status != nil && !c.IsStandby(n.ID) })
+	return len(c.Standbys()) > 0 && !otherResponds
+}
+
+// OwnStandbyStatus returns what a standby says about itself, or nil if it has not responded.
+func (c *Cluster) OwnStandbyStatus(id uint16) *api.StandbyStatus {
+	if n := c.Node(id); n != nil && n.Status != nil {
+		return n.Status.Standby
+	}
+	return nil
+}
+
+// standbyWarnings returns an urgent problem for each standby that is cut off from the first site, or for which the
+// cluster has stopped waiting.
+func (c *Cluster) standbyWarnings() (found []string) {
+	for _, id := range c.Standbys() {
+		if own := c.OwnStandbyStatus(id); own != nil && !own.ReachesCluster && c.OnlyStandbysRespond() {
+			found = append(found, fmt.Sprintf("standby %d has not heard from a leader for %s, and no voter responds: "+
+				`check the link to the first site; if that site is lost, see "zue-client cluster promote --help"`,
+				id, units.Duration(time.Duration(own.LeaderSilentSeconds)*time.Second)))
+		}
+		if r := c.Replica(id); r != nil && r.Overdue {
+			found = append(found, fmt.Sprintf("standby %d is behind by %s, and cleaning no longer waits for it, "+
+				"so it will probably have to copy the log again: check that it is running, "+
+				"and that its link is faster than the appends", id, StandbyLag(r)))
+		}
+	}
+	return found
+}
+
+// standbyProblems returns a problem for each standby that is copying the log or is behind. These problems are not
+// urgent, because they usually end by themselves.
+func (c *Cluster) standbyProblems() (found []Problem) {
+	add := func(format string, args ...any) { found = append(found, Problem{Text: fmt.Sprintf(format, args...)}) }
+	for _, id := range c.Standbys() {
+		own, r := c.OwnStandbyStatus(id), c.Replica(id)
+		switch {
+		case own != nil && own.KeptLog != "":
+			add("standby %d is copying the log again: do not delete %s, because a promotion needs that older log "+
+				"until the copy is complete", id, own.KeptLog)
+		case own != nil && !own.Complete:
+			add("standby %d does not have a complete log yet, so it cannot be promoted: let it finish copying", id)
+		case r == nil || r.Overdue || own == nil:
+			// Warnings reports a standby that has not joined, is overdue or does not respond.
+		case !c.standbyKeepsUp(id):
+			add("standby %d is behind by %s, which a promotion would lose: if this lasts, "+
+				"check its disk, and that its link is faster than the appends", id, StandbyLag(r))
+		}
+	}
+	return found
+}
+
+// Promotion returns what remains to be done after a standby has replaced its cluster. A drill warns by itself.
+func (c *Cluster) Promotion() (found []Problem) {
+	if c.Leader == nil || c.Leader.Promotion == nil || c.Leader.Promotion.Mode != api.ModeTakeover {
+		return nil
+	}
+	if c.Leader.Promotion.MarkPending {
+		found = append(found, Problem{Text: MarkPendingProblem})
+	}
+	if c.Leader.Role == api.RoleAlone {
+		found = append(found, Problem{Text: fmt.Sprintf("node %d was promoted, and is the only node with the log: "+
+			`add nodes with "zue-client cluster add"`, c.Leader.Cluster.Node)})
+	}
+	return found
+}
+
+// MarkPendingProblem explains [api.PromotionStatus.MarkPending].
+const MarkPendingProblem = "the promotion is not marked in the former cluster's bucket yet, so the old nodes cannot " +
+	"learn of it there: check the bucket and the leader's --bucket, and keep the old nodes stopped until then"
