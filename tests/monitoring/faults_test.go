@@ -279,7 +279,8 @@ func TestLostAuditRecords(t *testing.T) {
 
 // Each alert has a fault, and a line in the guide.
 func TestEachAlertIsCovered(t *testing.T) {
-	covered := []string{refusalAlert, manyObjectsAlert, auditAlert, quotaAlert}
+	covered := []string{refusalAlert, manyObjectsAlert, auditAlert, quotaAlert,
+		standbyLagAlert, standbyCutOffAlert, standbyIncompleteAlert}
 	for _, f := range faults {
 		covered = append(covered, f.alerts...)
 	}

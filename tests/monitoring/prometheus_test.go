@@ -127,11 +127,13 @@ func promtool(t *testing.T, command string, content any) {
 	require.NoError(t, err, "%s", out)
 }
 
+// object is a part of a file for promtool.
+type object = map[string]any
+
 // requireAlerts checks that these alerts fire at the end of the stretched time. Without alerts, it checks that none has
 // fired.
 func requireAlerts(t *testing.T, before, after samples, minutes int, alerts ...string) {
 	t.Helper()
-	type object = map[string]any
 	end := fmt.Sprint(minutes, "m")
 	var checks []object
 	for _, alert := range alerts {
@@ -144,12 +146,18 @@ func requireAlerts(t *testing.T, before, after samples, minutes int, alerts ...s
 			"expr": `count_over_time(ALERTS{alertstate="firing"}[` + end + `])`, "eval_time": end,
 		})
 	}
+	checkAlerts(t, stretch(before, after, minutes), checks)
+}
+
+// checkAlerts has promtool evaluate the alert rules on series with one sample per minute, and run the checks.
+func checkAlerts(t *testing.T, series []map[string]string, checks []object) {
+	t.Helper()
 	rules, err := filepath.Abs(alertsFile)
 	require.NoError(t, err)
 	promtool(t, "test", object{
 		"rule_files": []string{rules}, "evaluation_interval": "1m",
 		"tests": []object{{
-			"interval": "1m", "input_series": stretch(before, after, minutes), "promql_expr_test": checks,
+			"interval": "1m", "input_series": series, "promql_expr_test": checks,
 		}},
 	})
 }

@@ -8,8 +8,9 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations: {summary: "{{ $labels.instance }} is down or unreachable"}
+      # Only standbys have zue_standby_complete. If Prometheus reaches nothing else, the cluster may well have a leader.
       - alert: ZueNoLeader
-        expr: max(zue_is_leader) == 0
+        expr: max(zue_is_leader unless on (instance) zue_standby_complete) == 0
         for: 30s
         labels: {severity: critical}
         annotations: {summary: "the cluster has no leader, so appends fail"}
@@ -31,6 +32,24 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations: {summary: "replica {{ $labels.peer }} is not in sync"}
+      # The lag is unknown if the leader has never heard from the standby, for example after an election.
+      - alert: ZueStandbyLag
+        expr: >-
+          group by (peer) (zue_standby_lag_seconds > 60 or zue_standby_last_contact_seconds > 60
+          or zue_standby_overdue == 1 or (zue_standby_overdue unless zue_standby_lag_seconds))
+        for: 5m
+        labels: {severity: warning}
+        annotations: {summary: "standby {{ $labels.peer }} is more than a minute behind, or out of contact"}
+      - alert: ZueStandbyCutOff
+        expr: zue_standby_leader_silent_seconds > 60
+        for: 1m
+        labels: {severity: warning}
+        annotations: {summary: "the standby {{ $labels.instance }} does not hear from a leader"}
+      - alert: ZueStandbyIncomplete
+        expr: zue_standby_complete == 0
+        for: 15m
+        labels: {severity: warning}
+        annotations: {summary: "the standby {{ $labels.instance }} has no complete log, so it cannot be promoted"}
       - alert: ZueDamaged
         expr: zue_damaged_ranges > 0 or increase(zue_damaged_reads_total[10m]) > 0 or increase(zue_failed_repairs_total[1d]) > 0
         for: 15m

@@ -141,7 +141,7 @@ func (s *Server) nodes(x *session, since int64) ([]node, error) {
 }
 
 // assessHealth derives c.Refusing and c.Warnings from the nodes' statuses. The warnings cover urgent problems, backups,
-// tiered storage, transactions and lagging nodes.
+// tiered storage, transactions, lagging nodes and promotions.
 func (c *cluster) assessHealth() {
 	nodes := make([]health.Node, len(c.Nodes))
 	for i, n := range c.Nodes {
@@ -157,16 +157,18 @@ func (c *cluster) assessHealth() {
 		return // the fields that are hidden from the client would look like problems
 	}
 	urgent := slices.DeleteFunc(all.Problems(), func(p health.Problem) bool { return !p.Urgent })
-	for _, p := range slices.Concat(urgent, all.Bucket(), all.Tier(), all.Transactions(), all.Lagging()) {
+	minor := slices.Concat(all.Bucket(), all.Tier(), all.Transactions(), all.Lagging(), all.Promotion())
+	for _, p := range slices.Concat(urgent, minor) {
 		c.Warnings = append(c.Warnings, p.Text)
 	}
 }
 
 // whyAppendsAreRefused returns the reason why the cluster refuses appends, or "" if it accepts them. A leader that did
-// not respond to the status poll is assumed to be working if a follower is connected to it.
+// not respond to the status poll is assumed to be working if a follower is connected to it, or if only standbys
+// have responded, which get a warning instead.
 func whyAppendsAreRefused(c *health.Cluster) string {
 	if c.Leader == nil {
-		if slices.ContainsFunc(c.Nodes, isConnectedToLeader) {
+		if slices.ContainsFunc(c.Nodes, isConnectedToLeader) || c.OnlyStandbysRespond() {
 			return ""
 		}
 		reachable := 0

@@ -44,8 +44,12 @@ func TestMetricsReferencePage(t *testing.T) {
 	st.Bucket = &api.BucketStatus{Uploading: true, NewestBaseBackup: time.Unix(1, 0)}
 	st.groups = map[coordinator.GroupClass]int{{}: 0}
 	st.Cluster = &api.ClusterStatus{
-		Nodes: []api.NodeStatus{{Node: 2}}, Replicas: []api.ReplicaStatus{{Lag: new(uint64)}},
+		Nodes: []api.NodeStatus{{Node: 2}}, Standbys: []uint16{3},
+		Replicas: []api.ReplicaStatus{
+			{Lag: new(uint64)}, {Node: 3, Kind: api.RoleStandby, LagSeconds: new(float64), LagBytes: new(int64)},
+		},
 	}
+	st.Role, st.Standby = api.RoleStandby, &api.StandbyStatus{}
 	m := NewMetrics("")
 	m.registry.MustRegister(stateCollector(func() *state { return &st }))
 	families, err := m.registry.Gather()

@@ -426,6 +426,7 @@ func (c stateCollector) Collect(out chan<- prometheus.Metric) {
 	s.collectSchemas(out)
 	s.collectBucket(out)
 	s.collectQuotas(out)
+	s.collectStandbys(out)
 	send := func(d *prometheus.Desc, kind prometheus.ValueType, v float64, labels ...string) {
 		out <- prometheus.MustNewConstMetric(d, kind, v, labels...)
 	}
@@ -467,6 +468,9 @@ func (c stateCollector) Collect(out chan<- prometheus.Metric) {
 	}
 	for i := range s.Cluster.Replicas {
 		r := &s.Cluster.Replicas[i]
+		if r.Kind == api.RoleStandby {
+			continue
+		}
 		name := strconv.Itoa(int(r.Node))
 		if r.Lag != nil {
 			send(replicaLag, prometheus.GaugeValue, float64(*r.Lag), name)

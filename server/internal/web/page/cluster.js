@@ -1,4 +1,4 @@
-// The view of the cluster: warnings, nodes, charts, the bucket and transactions.
+// The view of the cluster: warnings, nodes, standbys, charts, the bucket and transactions.
 
 import { chart } from "./chart.js";
 import { el, patch, quiet } from "./dom.js";
@@ -10,7 +10,8 @@ export function clusterView(view) {
   const content = el("div");
   const show = () => {
     if (!health.cluster) return;
-    patch(content, warnings(health.cluster), nodes(health.cluster), charts(), bucket(health.cluster), transactions(health.cluster));
+    patch(content, warnings(health.cluster), nodes(health.cluster), standbys(health.cluster), charts(),
+      bucket(health.cluster), transactions(health.cluster));
     content.classList.toggle("stale", health.failure !== "");
   };
   health.addEventListener("change", show, { signal: view.signal });
@@ -24,8 +25,10 @@ function warnings(cluster) {
   return cluster.warnings?.length > 0 && section("warnings", "Warnings", cluster.warnings.map((text) => el("p", {}, text)));
 }
 
+const leaderOf = (cluster) => cluster.nodes.find((n) => n.status?.cluster?.leader === n.node);
+
 function nodes(cluster) {
-  const leader = cluster.nodes.find((n) => n.status?.cluster?.leader === n.node);
+  const leader = leaderOf(cluster);
   const figure = (title, cell) => ({ title, numeric: true, cell: (n) => n.status && cell(n.status, n) });
   const columns = [
     { title: "Node", cell: (n) => [el("b", {}, n.node), " ", quiet(n.address)] },
@@ -51,6 +54,33 @@ function lag(node, leader) {
   const replica = leader.status.cluster.replicas?.find((r) => r.node === node.node);
   if (!replica || replica.lag === null) return "unknown";
   return el("span", { class: !replica.in_sync && "bad" }, number(replica.lag));
+}
+
+// standbys shows what a promotion would lose. The lag comes from the leader, so it is known even if a standby is down.
+function standbys(cluster) {
+  const known = (leaderOf(cluster) ?? cluster.nodes.find((n) => n.status))?.status.cluster;
+  const rows = cluster.nodes.filter((n) => known?.standbys?.includes(n.node));
+  const figure = (title, field, format) => ({ title, numeric: true, cell(n) {
+    // While a standby joins again, the leader also lists its former identity.
+    const [replica] = (known.replicas ?? []).filter((r) => r.node === n.node)
+      .sort((a, b) => a.last_contact_ms - b.last_contact_ms);
+    const value = replica?.[field];
+    return el("span", { class: !replica?.in_sync && "bad" }, value === undefined ? "unknown" : format(value));
+  } });
+  const columns = [
+    { title: "Standby", cell: (n) => [el("b", {}, n.node), " ", quiet(n.address)] },
+    figure("Time behind", "lag_seconds", duration),
+    figure("Bytes behind", "lag_bytes", bytes),
+    figure("Last contact", "last_contact_ms", (ms) => `${duration(ms / 1000)} ago`),
+    { title: "Log", cell: (n) => standbyLog(n.status?.standby) },
+  ];
+  return rows.length > 0 && section("standbys", "Standbys", table(columns, rows));
+}
+
+function standbyLog(standby) {
+  if (!standby) return "unknown";
+  if (standby.kept_log) return el("span", { class: "bad" }, "copying again");
+  return standby.complete ? "complete" : el("span", { class: "bad" }, "incomplete");
 }
 
 // leaderSamples returns the samples of the node that led at each time. The other nodes report 0, each at its own times.

@@ -1,0 +1,38 @@
+//go:build console
+
+package page
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/net/api"
+	"github.com/zue-log/zue/server"
+	"github.com/zue-log/zue/tests/harness/member"
+)
+
+// The lag of a standby comes from the leader, so the console also shows it while the standby is down.
+func TestStandby(t *testing.T) {
+	address := member.Start(t, server.MemberOptions{}).Addr().String()
+	standby := member.Start(t, server.MemberOptions{Join: true, Self: 2})
+	c, err := client.Dial(t.Context(), []string{address}, client.Options{})
+	require.NoError(t, err)
+	defer c.Close()
+	added := api.NewNode{Node: 2, Address: standby.Addr().String(), Standby: true, Force: true}
+	require.NoError(t, c.AddNode(t.Context(), added))
+
+	b := newBrowser(t, address, "")
+	b.see("#nodes", "leader", "standby")
+	b.seeColumn("Log", "complete")
+	b.seeColumn("Bytes behind", "0 B")
+	b.see(cells("Time behind"), "0")
+	b.checkLayout("standby")
+
+	member.Stop(t, standby)
+	_, err = c.Append(t.Context(), nil, make([]byte, 100<<10))
+	require.NoError(t, err)
+	b.see(cells("Bytes behind"), "KiB")
+	b.see("#warnings", "it is a standby, so appends continue")
+}
