@@ -49,10 +49,20 @@ type project struct {
 
 // up starts the services of a Compose file, and waits until they are healthy.
 func up(t *testing.T, file string) *project {
+	p := startProject(t, file)
+	p.awaitHealth()
+	return p
+}
+
+// startProject starts the services of one or more Compose files.
+func startProject(t *testing.T, files ...string) *project {
 	needs(t, "docker-compose")
 	p := &project{engine: newEngine(t), volumes: map[string]string{}}
-	config := harness.Command(t, "docker-compose", "--file", filepath.Join(repository, file), "config",
-		"--format", "json")
+	var args []string
+	for _, file := range files {
+		args = append(args, "--file", filepath.Join(repository, file))
+	}
+	config := harness.Command(t, "docker-compose", append(args, "config", "--format", "json")...)
 	require.NoError(t, json.Unmarshal([]byte(config), p))
 	for _, name := range p.names() {
 		p.create(name)
@@ -62,7 +72,6 @@ func up(t *testing.T, file string) *project {
 			p.published = append(p.published, address)
 		}
 	}
-	p.awaitHealth()
 	return p
 }
 

@@ -143,6 +143,7 @@ func TestValues(t *testing.T) {
 	}
 	for values, want := range map[string]string{
 		"replicas=2": "replicas", "replicaCount=3": "replicaCount", "external.firstPort=30001": "firstPort",
+		"join=4,existingSecret=zue": "multiple of 10", "join=10": "existingSecret",
 		"external.enabled=true,external.host=any.example":  "only on the pod",
 		"external.enabled=true,external.type=LoadBalancer": "external.host", "admin=root,serviceMonitor.enabled=true": "must authenticate over TLS",
 	} {

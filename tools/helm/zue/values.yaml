@@ -11,6 +11,10 @@ imagePullSecrets: []
 # 1, 3 or 5. To change it later, follow docs/guides/kubernetes.md.
 replicas: 3
 
+# If this is not 0, the pods do not start a cluster, but wait until they are added to one, for example as standbys.
+# It is the node id of the first pod, and the other pods have the next ids. With several pods, use a multiple of 10.
+join: 0
+
 # How long an update waits after a new pod is ready. Until their DNS caches expire, other nodes may still know its old address.
 minReadySeconds: 30
 

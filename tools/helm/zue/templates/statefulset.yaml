@@ -4,6 +4,12 @@
 {{- range until (int .Values.replicas) }}
 {{- $peers = append $peers (printf "%s-%d.%s-nodes.%s:9000" $name . $name $domain) }}
 {{- end }}
+{{- $join := int .Values.join }}
+{{- $severalPods := gt (int .Values.replicas) 1 }}
+{{- if and $severalPods (mod $join 10) }}{{ fail "join: with several replicas, set it to a multiple of 10" }}{{ end }}
+{{- if and (gt $join 1) (not .Values.existingSecret) }}
+{{- fail "join: set existingSecret to a copy of the Secret of the cluster that the pods will join" }}
+{{- end }}
 {{- $scheme := ternary "HTTP" "HTTPS" (empty .Values.tlsSecret) }}
 apiVersion: apps/v1
 kind: StatefulSet
@@ -58,7 +64,19 @@ spec:
           image: {{ .Values.image | quote }}
           imagePullPolicy: {{ .Values.imagePullPolicy }}
           env:
+            {{- if or $join .Values.external.enabled }}
+            - name: POD_NAME
+              valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            - name: POD_INDEX
+              valueFrom: {fieldRef: {fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']"}}
+            {{- end }}
+            {{- if $join }}
+            # Whether a node votes is stored in its log, so these settings stay valid after a switch or a promotion.
+            - {name: ZUE_JOIN, value: "{{ if $severalPods }}{{ div $join 10 }}$(POD_INDEX){{ else }}{{ $join }}{{ end }}"}
+            - {name: ZUE_ADVERTISE, value: "$(POD_NAME).{{ $name }}-nodes.{{ $domain }}:9000"}
+            {{- else }}
             - {name: ZUE_PEERS, value: {{ join "," $peers | quote }}}
+            {{- end }}
             - {name: ZUE_CLUSTER_SECRET_FILE, value: /etc/zue/secret/cluster-secret}
             - {name: ZUE_TOPICS_FILE, value: /etc/zue/topics/topics}
             {{- if not (hasKey .Values.env "ZUE_HTTP_HOST") }}
@@ -84,10 +102,6 @@ spec:
             {{- if .Values.external.enabled }}
             - name: HOST_IP
               valueFrom: {fieldRef: {fieldPath: status.hostIP}}
-            - name: POD_NAME
-              valueFrom: {fieldRef: {fieldPath: metadata.name}}
-            - name: POD_INDEX
-              valueFrom: {fieldRef: {fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']"}}
             - {name: ZUE_EXTERNAL_LISTEN, value: "9092"}
             # The pod's index is the last digit of the port.
             - {name: ZUE_EXTERNAL_ADVERTISE, value: "{{ .Values.external.host }}:{{ div .Values.external.firstPort 10 }}$(POD_INDEX)"}
