@@ -177,7 +177,7 @@ func (c *Cluster) prepareNextStop(ctx context.Context, nodes []*node) (int, erro
 		next = max(0, slices.IndexFunc(nodes, func(n *node) bool { return !leads(n) }))
 	}
 	n := nodes[next]
-	if standbys := len(v.Standbys()); leads(n) && standbys > 0 && len(v.Nodes) == standbys+1 {
+	if leads(n) && v.leadsOnlyStandbys() {
 		return next, nil // like a single server, it has no successor, because standbys never lead
 	}
 	if err := c.waitStoppable(ctx, n); err != nil {

@@ -24,3 +24,13 @@ func TestNodeIsStoppedOnlyAfterExplicitYes(t *testing.T) {
 		require.ErrorIs(t, err, exited)
 	}
 }
+
+// Otherwise a rolling restart would wait forever for a successor of the leader.
+func TestLeaderOfOnlyStandbysNeedsNoSuccessor(t *testing.T) {
+	for standbys, want := range map[string]bool{"[2, 3]": true, "[3]": false, "[]": false} {
+		v, err := parseView(`{"nodes": [{"node": 2}, {"node": 3},
+			{"node": 1, "status": {"role": "leader", "cluster": {"node": 1, "standbys": `+standbys+`}}}]}`, nil)
+		require.NoError(t, err)
+		require.Equal(t, want, v.leadsOnlyStandbys(), standbys)
+	}
+}

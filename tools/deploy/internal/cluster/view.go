@@ -112,6 +112,11 @@ func (v *view) bootstrapped() bool {
 	})
 }
 
+// leadsOnlyStandbys reports whether the cluster has a leader, and all other nodes are standbys.
+func (v *view) leadsOnlyStandbys() bool {
+	return v.Leader != nil && len(v.Standbys()) > 0 && len(v.Nodes) == len(v.Standbys())+1
+}
+
 // waitReady waits until the cluster accepts appends and these nodes are in sync.
 func (c *Cluster) waitReady(ctx context.Context, nodes []*node) error {
 	var ids []uint16
