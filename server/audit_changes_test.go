@@ -61,6 +61,7 @@ var auditedOperations = []auditedChange{
 	{api.ClaimBucket.Name, `{}`, "bucket claimed failed"},
 	{api.AddNode.Name, `{"node":4,"address":"127.0.0.1:1"}`, "node added or replaced succeeded"},
 	{api.RemoveNodes.Name, `{"nodes":[4]}`, "nodes removed succeeded"},
+	{api.SwitchSite.Name, `{"nodes":[1,2,3]}`, "voters switched succeeded"},
 	{api.Transfer.Name, `{"node":0}`, "leader changed succeeded"},
 }
 
@@ -97,6 +98,9 @@ func TestEachChangingOperationIsAudited(t *testing.T) {
 	t.Parallel()
 	c := startSecure(t, 3, false)
 	for _, op := range c.led.current.broker.Operations() {
+		if op.Name == api.Promote.Name {
+			continue // only the new cluster can record it: see TestStandbyChecksPermissions
+		}
 		require.Equal(t, op.Changes(), hasChange(auditedOperations, op.Name), "add %s to auditedOperations", op.Name)
 	}
 	c.openTransaction("open")

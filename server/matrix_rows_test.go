@@ -143,8 +143,10 @@ var operationRows = []matrixRow{
 	row("cluster.add", needsAdmin, `{"node":1,"address":"127.0.0.1:1"}`).thenFails("in the cluster already"),
 	row("cluster.can-stop", "role zue-monitor", `{"node":1}`).or("describe $cluster"),
 	row("cluster.claim-bucket", needsAdmin, `{}`).thenFails("bucket"),
+	row("cluster.promote", needsAdmin, `{"node":1,"mode":"takeover"}`).thenFails("not a standby"),
 	row("cluster.raise-level", needsAdmin, currentLevelBody),
 	row("cluster.remove", needsAdmin, `{"nodes":[9]}`).thenFails("the only node"),
+	row("cluster.switch", needsAdmin, `{"nodes":[9]}`).thenFails("the only node"),
 	row("cluster.transfer", needsAdmin, `{"node":9}`).thenFails("node 9"),
 
 	row("group.alter", "alter-configs group:$queue, write $dead",

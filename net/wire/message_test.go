@@ -267,6 +267,7 @@ func TestCodes(t *testing.T) {
 		{CodeQuotaExceeded, 0x20, "quota_exceeded", false},
 		{CodeUnknownSchema, 0x21, "unknown_schema", false},
 		{CodeSchemaRefused, 0x22, "schema_refused", false},
+		{CodeClusterReplaced, 0x23, "cluster_replaced", false},
 		{Code(0x42), 0x42, "code 0x42", true},
 	} {
 		require.EqualValues(t, c.num, c.code, c.name)

@@ -2,9 +2,11 @@ package catalog
 
 import (
 	"encoding/hex"
+	"encoding/json"
 	"flag"
 	"os"
 	"path/filepath"
+	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -85,11 +87,14 @@ func TestGolden(t *testing.T) {
 			batches:           [MaxBatches]storedBatch{{0, 100, 0, 200}, {100, 200, 100, 201}},
 		},
 	}}
+	retention := DefaultRetention{Millis: 604_800_000, Bytes: 1 << 30}
+	promoted := checkpointPart{level: StandbyLevel, last: true, nextPartition: 1, defaultRetention: retention,
+		promotions: Promotions{goldenPromotion}, timeline: timeline{}}
 	aborted := New(1, DefaultPolicy)
 	aborted.transactions.restore(goldenTransactions())
 	for name, body := range map[string][]byte{"changes": changes, "first_part": first.encode(), "last_part": last.encode(),
 		"transactions": goldenTransactions().take(2, 1000), "forget": aborted.EncodeForgetAborts(200), "objects": goldenObjects(), "garbage-collection": encodeGC(150),
-		"bucket": goldenBucketState.appendTo([]byte{controlBucket}),
+		"bucket": goldenBucketState.appendTo([]byte{controlBucket}), "promoted_part": promoted.encode(), "default-retention": retention.Encode(),
 		"level":  EncodeLevel(2), "id": New(1, DefaultPolicy).producers.encodeID(300), "clock-entry": goldenClockEntry.Encode(), "starts": EncodeStarts([]Start{{7, 200}, {0, 400}, {7, 250}})} {
 		require.True(t, IsControl(body))
 		path := filepath.Join("testdata", "golden", name+".hex")
@@ -109,6 +114,33 @@ func TestGolden(t *testing.T) {
 	p, err = parsePart(last.encode())
 	require.NoError(t, err)
 	require.Equal(t, &last, p)
+	p, err = parsePart(promoted.encode())
+	require.NoError(t, err)
+	require.Equal(t, &promoted, p)
+}
+
+var goldenPromotion = Promotion{
+	Former: 0x1122334455667789, Cluster: 0x0102030405060708, Mode: Takeover, CommitIndex: 298, HadBucket: true,
+	End: storage.Position{Index: 300, Term: 7, Offset: 900, ChainHash: 0x1234}, CompleteUpToMillis: 1_800_000_000_000,
+}
+
+// Other versions read this text in the bucket's mark, and in the refusal of a handshake.
+func TestGoldenPromotionJSON(t *testing.T) {
+	text, err := json.Marshal(goldenPromotion)
+	require.NoError(t, err)
+	require.JSONEq(t, `{"former":"1234605616436508553","cluster":"72623859790382856","mode":0,"commit_index":298,
+		"end":{"Index":300,"Term":7,"Offset":900,"ChainHash":4660},"had_bucket":true,"complete_up_to":1800000000000}`,
+		string(text))
+}
+
+func TestDrillReplacesNoCluster(t *testing.T) {
+	all := Promotions{{Former: 1, Cluster: 2}, {Former: 2, Cluster: 4, Mode: Drill}, {Former: 4, Cluster: 6}}
+	for length, want := range map[int][]uint64{1: {1}, 2: nil, 3: {4}} {
+		for cluster := range uint64(7) {
+			_, replaced := all[:length].Replacing(cluster)
+			require.Equal(t, slices.Contains(want, cluster), replaced, "cluster %d after %d promotions", cluster, length)
+		}
+	}
 }
 
 func FuzzParseChanges(f *testing.F) {
@@ -125,6 +157,8 @@ func FuzzParseChanges(f *testing.F) {
 }
 
 func FuzzParsePart(f *testing.F) {
+	promoted := checkpointPart{level: StandbyLevel, last: true, nextPartition: 1, promotions: Promotions{goldenPromotion}}
+	f.Add(promoted.encode()[1:])
 	c, _ := fuzzed(f)
 	for first := true; ; first = false {
 		body, last := c.CheckpointPart(first, 1)

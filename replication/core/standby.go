@@ -204,6 +204,8 @@ func (c *Core) checkSwitch(voters []NodeID) error {
 		}
 		if hasNode(inSync, id) {
 			inSyncCount++
+		} else if c.justElected() {
+			return ErrChanging // the node may not have reported to this leader yet
 		} else if !hasNode(c.votingPeers(), id) {
 			return fmt.Errorf("node %d is not in sync: start it, or wait until it has caught up", id)
 		}

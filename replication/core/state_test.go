@@ -49,10 +49,23 @@ func someState() state {
 	}
 }
 
+// promotingState returns a state with all fields of format level 2.
+func promotingState() state {
+	s := someState()
+	s.level, s.phase, s.joinedListIndex = catalog.StandbyLevel, phasePromoting, 240
+	s.nodeList.nodes[1].Standby = true
+	s.promotion = pendingPromotion{mode: catalog.Drill, lastIndex: 310}
+	return s
+}
+
 // TestStateGolden pins the bytes that FORMAT.md describes.
 func TestStateGolden(t *testing.T) {
-	path := filepath.Join("testdata", "golden", "state.hex")
-	s := someState()
+	checkGoldenState(t, "state.hex", someState())
+	checkGoldenState(t, "state-promoting.hex", promotingState())
+}
+
+func checkGoldenState(t *testing.T, name string, s state) {
+	path := filepath.Join("testdata", "golden", name)
 	b := s.encode()
 	if *update {
 		require.NoError(t, os.MkdirAll(filepath.Dir(path), 0o755))
@@ -113,8 +126,9 @@ func TestStateIsBounded(t *testing.T) {
 }
 
 func FuzzDecodeState(f *testing.F) {
-	s := someState()
-	f.Add(s.encode())
+	for _, s := range []state{someState(), promotingState()} {
+		f.Add(s.encode())
+	}
 	f.Fuzz(func(t *testing.T, b []byte) {
 		s, err := decodeState(b)
 		if err != nil {

@@ -141,6 +141,8 @@ func (c *Core) BasicStatus() BasicStatus {
 		s.Role = RoleRemoved // it has never been a voter, but is not about to become one either
 	case c.state.phase == phaseJoining, slices.Contains(conf.GetLearners(), uint64(c.state.self)):
 		s.Role = RoleJoining
+	case slices.Contains(conf.GetLearnersNext(), uint64(c.state.self)):
+		s.Role = RoleFollower // it is about to become a standby
 	case !slices.Contains(voters, uint64(c.state.self)):
 		s.Role = RoleRemoved
 	case c.role == raft.StateFollower:

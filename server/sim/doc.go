@@ -12,8 +12,8 @@
 // The model is the simulator's own record of what has been committed. Each record has a unique name, by which the
 // checks compare the nodes' logs and responses with the model. A failed check is a violation, and ends the run.
 //
-// A disaster destroys the cluster in the middle of a run. A new cluster is then bootstrapped from one node's log or
-// from the backup, and the model forgets the entries that were lost.
+// A disaster destroys the cluster in the middle of a run. A new cluster is then formed from one node's log, from the
+// backup, or by promoting a standby, and the model forgets the entries that were lost.
 //
 // Everything happens in events, which run one at a time in the order of simulated time. Server code that blocks runs
 // in tasks, which are coroutines that events resume.
@@ -39,4 +39,8 @@
 // Most seeds with a backup also use tiered storage: tier.go checks the objects, and lookups.go the reads and offset
 // lookups. These runs do not cover concurrent downloads, read-ahead, a local log start offset that moves during a read,
 // or a cluster that has lost an object.
+//
+// Some seeds have a second site: standby.go has its faults and the switches, promotion.go the promotions, and
+// oldsite.go the return of the lost site. These runs do not cover wrong clocks, the promotion of a damaged log, or a
+// second promotion.
 package sim

@@ -55,7 +55,7 @@ var plantedBugs = []plantedBug{
 	{name: "incomplete log promoted", profile: "standbys", violation: "although it was added after"},
 	{name: "complete up to now", profile: "standbys", violation: "is said to be complete"},
 	{name: "promotion keeps the cluster id", profile: "standbys", violation: "has the id of its old cluster"},
-	{name: "promoted cluster keeps the prefix", profile: "lost-site", violation: "outside its folder|a drill changes"},
+	{name: "promoted cluster keeps the prefix", profile: "lost-site", violation: "outside its folder|upload has not caught up"},
 	{name: "mark ignored", profile: "lost-site", violation: "the old site"},
 	{name: "drill writes the mark", profile: "lost-site", violation: "a drill changes"},
 

@@ -160,8 +160,10 @@ func (n *node) checkPromotion(p promoted, refusal error) {
 	if p.Cluster == p.Former {
 		n.failRun("the promoted node %d has the id of its old cluster, whose nodes can therefore rejoin", n.id)
 	}
-	if p.CommitIndex > n.lastCommitted && n.modelIsCurrent() {
-		n.failRun("node %d is promoted with the commit index %d, but it is %d", n.id, p.CommitIndex, n.lastCommitted)
+	// A node can know of a commit before any reader does, and so before the model.
+	committed := storage.Position{Index: p.CommitIndex, ChainHash: n.durableHashes[p.CommitIndex]}
+	if p.CommitIndex > n.lastCommitted && n.durableCopies(committed) < n.majority() {
+		n.failRun("node %d is promoted with the commit index %d, which no majority has", n.id, p.CommitIndex)
 	}
 	firstLost := p.CommitIndex + 1
 	if n.committedPositions[p.End.Index] == p.End {

@@ -28,7 +28,7 @@ import (
 var fileKinds = []string{
 	`/\d{20}\.log$`, `\.index$`, `\.partitions$`, `\.summary$`, `/cut-.*\.saved$`, `/state$`, `/\.?lock$`,
 	`/admin\.key$`, `/login-required$`, `/bucket-checked$`, `/peers-seen$`, `/secret$`, `\.tar$`,
-	`/head/`, `/base/`, `/segments/`, `/bucket/log/`, `/tier/`, `/writer/`,
+	`/writer/.*/promoted$`, `/cluster-\w+/log/`, `/head/`, `/base/`, `/segments/`, `/bucket/log/`, `/tier/`, `/writer/`,
 }
 
 // temporaryFile matches the files that a killed server may or may not leave behind.

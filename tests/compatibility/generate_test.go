@@ -37,6 +37,7 @@ func TestGenerate(t *testing.T) {
 	g := &generator{t: t, dir: t.TempDir(), scripts: map[string][]step{}, files: map[string]any{}}
 	g.writeCluster()
 	g.writeSingleServer()
+	g.writePromotedStandby()
 	g.writeLibraryLogs()
 	require.Empty(t, missingKinds(t, g.dir), "extend the generator, so that the fixture has these kinds of data")
 

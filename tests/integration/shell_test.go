@@ -45,11 +45,14 @@ func (s shell) run(code int, script string) string {
 }
 
 // serve runs a server until the test ends. It returns when the server has printed ready.
-func (s shell) serve(command, ready string) *harness.Output {
+func (s shell) serve(command, ready string) *harness.Output { return s.start(command, ready).Log }
+
+// start is like serve, but returns the process, so that the test can end it earlier.
+func (s shell) start(command, ready string) *harness.Process {
 	server := harness.Start(s.t, s.command("exec "+command))
 	s.t.Cleanup(func() { require.NoError(s.t, server.End(syscall.SIGTERM), "%s", server.Log) })
 	server.Await(regexp.QuoteMeta(ready))
-	return server.Log
+	return server
 }
 
 // document returns a file, by its path from the root of the repository.

@@ -1,0 +1,284 @@
+package core_test
+
+import (
+	"errors"
+	"math/rand/v2"
+	"slices"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/raft/v3/raftpb"
+
+	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/executor"
+	"github.com/zue-log/zue/storage/vfs"
+)
+
+// startSites starts three voters, of which node 1 leads, and that many standbys. The cluster has a compacted topic.
+func startSites(t *testing.T, standbys int) *history {
+	s := startThree(t, func(n *testNode) { n.checkpoint, n.maxLevel, n.quorum = 500, catalog.StandbyLevel, 0 })
+	h := &history{cluster: s, led: s.nodes[0], others: s.nodes}
+	h.create(compacted...)
+	h.put(1, "early", []byte("v"))
+	for range standbys {
+		h.away = h.bootNext()
+		require.NoError(t, h.addStandby(h.away))
+		h.tick(nil, 20)
+	}
+	return h
+}
+
+// bootNext boots a new node, which waits until it is added.
+func (s *cluster) bootNext() *testNode {
+	n := &testNode{
+		cluster: s, id: core.NodeID(len(s.nodes) + 1), disk: vfs.NewMem(), joins: true,
+		checkpoint: 500, maxLevel: catalog.StandbyLevel,
+	}
+	s.nodes = append(s.nodes, n)
+	n.boot()
+	return n
+}
+
+func (s *cluster) addStandby(n *testNode) error {
+	return s.leader().core.AddNode(core.Node{ID: n.id, Address: n.address(), Standby: true}, "")
+}
+
+// voters returns the ids of the voters, according to the leader.
+func (s *cluster) voters() (ids []core.NodeID) {
+	for _, p := range s.leader().core.Status().Voters {
+		ids = append(ids, p.Node())
+	}
+	return ids
+}
+
+// starve drops the entries that are sent to n, but no other messages.
+func (n *testNode) starve() {
+	n.intercept = func(m *core.Message) bool {
+		hasEntries := m.Stored != nil || m.Raft.GetType() == pb.MsgApp || m.Raft.GetType() == pb.MsgSnap
+		return m.To == n.id && hasEntries
+	}
+}
+
+// withLog calls use with the log of a stopped node.
+func (n *testNode) withLog(use func(*storage.Log) error) error {
+	log, err := storage.Open("log", storage.Options{
+		FS: n.disk, Executor: executor.NewManual(n.now), ManualCommit: true, SegmentBytes: storage.MinSegmentBytes,
+	})
+	if err != nil {
+		return err
+	}
+	return errors.Join(use(log), log.Close())
+}
+
+// promote promotes a stopped node.
+func (n *testNode) promote(mode catalog.PromotionMode) error {
+	return n.withLog(func(log *storage.Log) error { return core.Promote(log, mode, rand.New(rand.NewPCG(1, 2)), n.now) })
+}
+
+func TestStandbyNeverVotes(t *testing.T) {
+	h := startSites(t, 2) // two learners would otherwise become voters
+	h.fill(20)
+	require.Equal(t, []core.NodeID{1, 2, 3}, h.voters())
+	require.Equal(t, core.RoleStandby, h.away.core.Status().Role)
+	require.Equal(t, h.led.records(), h.away.records())
+	_, err := h.led.core.Transfer(h.away.id)
+	require.Error(t, err)
+
+	h.nodes[1].crash()
+	h.nodes[2].crash()
+	committed := h.led.core.Status().CommitIndex
+	h.led.core.Append(values("only on one voter and both standbys"))
+	h.tick(nil, 60)
+	for _, n := range []*testNode{h.led, h.nodes[3], h.nodes[4]} {
+		require.Equal(t, committed, n.core.Status().CommitIndex)
+		require.NotEqual(t, core.RoleLeader, n.core.Status().Role)
+	}
+}
+
+func TestStandbyNeedsItsLevel(t *testing.T) {
+	s := startUpgraded(t)
+	s.quorum = 0
+	n := s.bootNext()
+	require.ErrorContains(t, s.addStandby(n), "needs level 2")
+	require.NoError(t, s.leader().raise(catalog.StandbyLevel))
+	require.NoError(t, s.addStandby(n))
+}
+
+func TestCleaningResumesWithoutAStandby(t *testing.T) {
+	for name, hinder := range map[string]func(*testNode){"cut off": (*testNode).isolate, "starved": (*testNode).starve} {
+		t.Run(name, func(t *testing.T) {
+			h := startSites(t, 1)
+			h.fill(60)
+			had := h.away.log.LastPosition().Index
+			hinder(h.away)
+			h.cleanAll(h.others)
+			require.LessOrEqual(t, h.limits().CleanableUpTo, had, "the cluster waits for a while")
+			h.until(func() bool { return h.led.log.CleanedEnd().Index > had }, func() { h.cleanAll(h.others) })
+			standby := h.led.core.Status().Replicas[2].Standby
+			require.True(t, standby.Overdue)
+			require.Positive(t, standby.Lag)
+			require.Greater(t, standby.LagBytes, int64(20*500))
+
+			// The standby stops, instead of giving up its log.
+			h.intercept = nil
+			clear(h.cut)
+			h.tick(nil, 30)
+			require.Nil(t, h.away.core)
+			require.Contains(t, h.out.String(), "must copy the log again")
+			require.NoError(t, h.away.promote(catalog.Takeover))
+			h.away.boot()
+			require.Contains(t, h.away.records(), "early:1")
+		})
+	}
+}
+
+// No later clock entry shows how old the missing entry is.
+func TestStarvedStandbyOfIdleLogIsOverdue(t *testing.T) {
+	h := startSites(t, 1)
+	h.tick(nil, 100)
+	isOverdue := func() bool { return h.led.core.Status().Replicas[2].Standby.Overdue }
+	h.away.starve()
+	h.create()
+	h.tick(nil, 40)
+	require.False(t, isOverdue())
+	h.tick(nil, 20)
+	require.True(t, isOverdue())
+}
+
+func TestNewStandbyCannotBePromoted(t *testing.T) {
+	h := startSites(t, 0)
+	h.fill(50)
+	n := h.bootNext()
+	n.starve()
+	require.NoError(t, h.addStandby(n))
+	h.tick(nil, 20)
+	require.Zero(t, n.core.Status().Complete)
+	n.crash()
+	require.ErrorIs(t, n.promote(catalog.Takeover), core.ErrIncompleteLog)
+	h.nodes[1].crash()
+	require.ErrorIs(t, h.nodes[1].promote(catalog.Takeover), core.ErrNoStandby)
+}
+
+// A standby adopts a list of nodes before it has saved that the entry is committed.
+func TestNewerListLeavesLogComplete(t *testing.T) {
+	h := startSites(t, 1)
+	h.tick(nil, 20)
+	before := h.away.log.DurableIndex()
+	h.intercept = func(*core.Message) bool {
+		h.away.held = h.away.log.DurableIndex() > before
+		return false
+	}
+	require.NoError(t, h.addStandby(h.bootNext()))
+	h.tick(nil, 5)
+	require.Len(t, h.away.core.Nodes(), 5)
+	require.NotZero(t, h.away.core.Status().Complete)
+}
+
+func TestSwitchSurvivesLeaderFailureAtEachStep(t *testing.T) {
+	for delivered := 0; ; delivered += 5 {
+		h := startSites(t, 3)
+		require.NoError(t, h.led.core.Switch(4, 5, 6))
+		count := 0
+		h.intercept = func(*core.Message) bool {
+			count++
+			for _, n := range h.nodes {
+				require.NotEqual(t, core.RoleRemoved, n.core.BasicStatus().Role)
+			}
+			return count > delivered
+		}
+		for count <= delivered {
+			h.tick(nil, 1)
+		}
+		wasFinished := false
+		for _, n := range h.nodes {
+			if s := n.core.Status(); s.Role == core.RoleLeader || s.Role == core.RoleCandidate {
+				wasFinished = !s.MembershipChanging
+				n.crash()
+				n.boot()
+			}
+		}
+		h.intercept = nil
+		h.tick(nil, 80)
+		if !slices.Equal(h.voters(), []core.NodeID{4, 5, 6}) {
+			require.Less(t, delivered, 20, "only an uncommitted request may be lost")
+			require.NoError(t, h.leader().core.Switch(4, 5, 6))
+			h.tick(nil, 40)
+		}
+		require.Equal(t, []core.NodeID{4, 5, 6}, h.voters())
+		require.Equal(t, []core.NodeID{1, 2, 3}, h.leader().core.Status().Standbys)
+		require.Contains(t, h.leader().records(), "early:1")
+		if wasFinished {
+			require.NoError(t, h.leader().core.Switch(1, 2, 3))
+			h.tick(nil, 40)
+			require.Equal(t, []core.NodeID{1, 2, 3}, h.voters())
+			return
+		}
+	}
+}
+
+func TestSwitchNeedsStandbysInSync(t *testing.T) {
+	h := startSites(t, 1)
+	h.away.isolate()
+	h.tick(nil, 60)
+	require.ErrorContains(t, h.led.core.Switch(4), "node 4 is not in sync")
+	require.ErrorContains(t, h.led.core.Switch(1, 2, 9), "node 9 is not in the cluster")
+
+	// A new leader has not heard from the standby yet.
+	_, err := h.led.core.Transfer(2)
+	require.NoError(t, err)
+	h.tick(nil, 1)
+	require.ErrorIs(t, h.leader().core.Switch(4), core.ErrChanging)
+}
+
+func TestPromotionIsRefusedBesideALeader(t *testing.T) {
+	h := startSites(t, 1)
+	_, err := h.away.core.CheckPromotion(catalog.Takeover)
+	require.ErrorIs(t, err, core.ErrLeaderAlive)
+	_, err = h.away.core.CheckPromotion(catalog.Drill)
+	require.NoError(t, err)
+	h.away.isolate()
+	h.tick(nil, 31)
+	complete, err := h.away.core.CheckPromotion(catalog.Takeover)
+	require.NoError(t, err)
+	require.NotZero(t, complete)
+}
+
+func TestPromotionSurvivesPowerFailureAtEachStep(t *testing.T) {
+	h := startSites(t, 1)
+	h.fill(30)
+	standby := h.away
+	records, former, last := standby.records(), standby.core.Status().Cluster, standby.log.LastPosition()
+	standby.isolate()
+	standby.crash()
+	image := standby.disk
+	for failAt, finished := 1, false; !finished; failAt++ {
+		standby.disk = image.Crash(nil)
+		operations := 0
+		standby.disk.Inject(func(vfs.Op, string) error {
+			if operations++; operations >= failAt {
+				return errors.New("power is off")
+			}
+			return nil
+		})
+		finished = standby.promote(catalog.Takeover) == nil
+		standby.disk = standby.disk.Crash(rand.New(rand.NewPCG(uint64(failAt), 1)))
+		require.NoError(t, standby.withLog(func(log *storage.Log) error {
+			return core.ResumePromotion(log, rand.New(rand.NewPCG(3, 4)), h.now)
+		}))
+		standby.boot()
+		h.tick([]core.NodeID{standby.id}, 5)
+		status := standby.core.Status()
+		if p, promoted := standby.core.Catalog().Promotion(); promoted {
+			require.Equal(t, records, standby.records())
+			require.Equal(t, former, p.Former)
+			require.True(t, core.IsPromoted(status.Cluster))
+			require.NoError(t, standby.do(values("after the promotion")).Err)
+		} else {
+			require.False(t, finished)
+			require.Equal(t, core.RoleStandby, status.Role)
+			require.Equal(t, last, standby.log.LastPosition(), "with the new term, it could win an election")
+		}
+	}
+}

@@ -1,0 +1,80 @@
+package rebuild
+
+import (
+	"errors"
+	"math/rand/v2"
+	"path/filepath"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/vfs"
+)
+
+// logWith returns a function that writes a log with the given number of records.
+func logWith(disk vfs.FS, records int) func(dir string) error {
+	return func(dir string) error {
+		log, err := storage.Open(dir, storage.Options{FS: disk, SegmentBytes: storage.MinSegmentBytes})
+		if err != nil {
+			return err
+		}
+		for range records {
+			_, err = log.Append(storage.Record{Value: []byte("v")})
+		}
+		return errors.Join(err, log.Close())
+	}
+}
+
+func endOffsetOf(t *testing.T, disk vfs.FS, dir string) uint64 {
+	log, err := storage.Open(dir, storage.Options{FS: disk, ReadOnly: true})
+	require.NoError(t, err)
+	defer log.Close()
+	return log.EndOffset()
+}
+
+// A standby keeps its log, gets a shorter one and keeps that too, and then puts the first one back.
+func TestKeptLogSurvivesPowerFailureAtEachStep(t *testing.T) {
+	long, short := core.CompleteLog{Cluster: 7, CommitIndex: 9}, core.CompleteLog{Cluster: 7, CommitIndex: 3}
+	for failAt, finished := 1, false; !finished; failAt++ {
+		disk := vfs.NewMem()
+		require.NoError(t, logWith(disk, 9)("data"))
+		operations := 0
+		disk.Inject(func(vfs.Op, string) error {
+			if operations++; operations >= failAt {
+				return errors.New("power is off")
+			}
+			return nil
+		})
+		finished = Keep(disk, "data", long, logWith(disk, 3)) == nil &&
+			PruneKept(disk, "data", short) == nil &&
+			Keep(disk, "data", short, logWith(disk, 0)) == nil &&
+			RestoreKept(disk, "data", long) == nil
+
+		disk = disk.Crash(rand.New(rand.NewPCG(uint64(failAt), 1)))
+		_, err := Resume(disk, "data")
+		require.NoError(t, err)
+		dir := "data"
+		if kept := Kept(disk, dir, 7); kept.CommitIndex > 0 {
+			require.Equal(t, long, kept)
+			require.False(t, finished)
+			dir = KeptPath(dir, kept)
+		}
+		require.EqualValues(t, 9, endOffsetOf(t, disk, dir), "power failure at operation %d", failAt)
+	}
+}
+
+func TestPruneKept(t *testing.T) {
+	disk, kept := vfs.NewMem(), core.CompleteLog{Cluster: 7, CommitIndex: 9, UpToMillis: 1000}
+	require.NoError(t, logWith(disk, 9)("data"))
+	require.NoError(t, Keep(disk, "data", kept, logWith(disk, 0)))
+	for _, current := range []core.CompleteLog{{Cluster: 7}, {Cluster: 7, CommitIndex: 8}, {Cluster: 8, CommitIndex: 99}} {
+		require.NoError(t, PruneKept(disk, "data", current))
+		require.Equal(t, kept, Kept(disk, "data", 7))
+	}
+	require.NoError(t, PruneKept(disk, "data", core.CompleteLog{Cluster: 7, CommitIndex: 9}))
+	names, err := disk.List(filepath.Join("data", OldDir))
+	require.NoError(t, err)
+	require.Empty(t, names)
+}

@@ -1,0 +1,264 @@
+package server
+
+import (
+	"errors"
+	"fmt"
+	"net/http"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/net/api"
+	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/replication"
+	"github.com/zue-log/zue/replication/conf"
+	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/server/internal/broker"
+	"github.com/zue-log/zue/storage/bucket"
+	"github.com/zue-log/zue/tests/harness"
+)
+
+// addStandby starts another node, adds it as a standby with the client admin, and waits until it has the whole log.
+func (c *testCluster) addStandby(admin *client.Client) *testNode {
+	l := harness.Listen(c.t)
+	n := &testNode{
+		testCluster: c, id: core.NodeID(len(c.nodes) + 1), addr: l.Addr().String(),
+		dir: filepath.Join(c.t.TempDir(), "data"), log: &harness.Output{},
+	}
+	c.nodes = append(c.nodes, n)
+	tune := c.tune
+	c.tune = func(o *MemberOptions) {
+		tune(o)
+		if o.Self == n.id {
+			o.Conf, o.Join = conf.Conf{}, true
+		}
+	}
+	n.startOn(l)
+	added := api.NewNode{Node: uint16(n.id), Address: n.addr, Standby: true, Force: true}
+	require.NoError(c.t, admin.AddNode(c.t.Context(), added))
+	n.awaitComplete()
+	return n
+}
+
+// awaitComplete waits until the standby's own log is complete, and has all records of node 1.
+func (n *testNode) awaitComplete() {
+	n.t.Helper()
+	n.eventually("a complete standby", func() error {
+		st := n.Status()
+		if s := st.Standby; s == nil || !s.Complete || s.KeptLog != "" || st.CommittedOffset < n.nodes[0].Status().EndOffset {
+			return fmt.Errorf("%+v, %d records", s, st.CommittedOffset)
+		}
+		return nil
+	})
+}
+
+// awaitSilence waits until the standby has noticed that it cannot reach its cluster.
+func (n *testNode) awaitSilence() {
+	n.t.Helper()
+	n.eventually("a silent first site", func() error {
+		if s := n.Status().Standby; s == nil || s.ReachesCluster {
+			return errors.New("the standby reaches its cluster")
+		}
+		return nil
+	})
+}
+
+// promote asks the node to promote itself, and waits until it has.
+func (n *testNode) promote(as client.Options, request api.PromoteRequest) (api.PromotePlan, error) {
+	n.t.Helper()
+	request.Node, as.NoRetry = uint16(n.id), true
+	plan, err := client.Call(n.t.Context(), connect(n.t, n.addr, as), api.Promote, request)
+	if err != nil {
+		return plan, err
+	}
+	n.eventually("the promotion", func() error {
+		if st := n.Status(); st.Promotion == nil || st.Role != api.RoleAlone {
+			return fmt.Errorf("role %s, warnings %v", st.Role, st.Warnings)
+		}
+		return nil
+	})
+	return plan, nil
+}
+
+var takeover = api.PromoteRequest{Mode: api.ModeTakeover}
+
+// startSites starts a single server with one record, and its standby.
+func startSites(t *testing.T, tune func(*MemberOptions)) (first, standby *testNode) {
+	c := newServers(t, filepath.Join(t.TempDir(), "data"), 1)
+	first = c.nodes[0]
+	first.stop()
+	untuned := c.tune
+	c.tune = func(o *MemberOptions) {
+		untuned(o)
+		tune(o)
+	}
+	first.start()
+	first.dial().append("early")
+	return first, c.addStandby(connect(t, first.addr, client.Options{}))
+}
+
+func withBucket(t *testing.T) func(*MemberOptions) {
+	backup := replication.Backup{Bucket: bucket.Dir{Path: t.TempDir()}, Interval: 200 * time.Millisecond}
+	return func(o *MemberOptions) { o.Backup = backup }
+}
+
+// awaitBackup waits until the bucket has all records of the node.
+func (n *testNode) awaitBackup() {
+	n.t.Helper()
+	harness.AwaitCount(n.t, "records in the bucket", n.Status().EndOffset,
+		func() uint64 { return n.Status().Bucket.EndOffset })
+}
+
+func TestStandbyChecksPermissions(t *testing.T) {
+	t.Parallel()
+	c := startSecure(t, 1, false, func(o *broker.Options) { o.Limits.Timeouts.CutOff = 5 * time.Second })
+	standby := c.addStandby(c.root)
+	a := newAPI(t, standby.addr)
+	const mine, theirs = "GET /v1/topics/mine/records?stale=true", "GET /v1/topics/theirs/records?stale=true"
+	awaitStatus := func(want int) {
+		c.eventually(http.StatusText(want), func() error {
+			if status, body := a.as("reader").call(mine, ""); status != want {
+				return fmt.Errorf("status %d: %s", status, body)
+			}
+			return nil
+		})
+	}
+	awaitStatus(http.StatusOK)
+	a.want(http.StatusUnauthorized, mine, "")
+	a.as("reader").want(http.StatusForbidden, theirs, "")
+	reader := c.connectAs(standby, "reader")
+	require.NotEmpty(t, reader.fetch(fetchOne{Partition: c.partitions["mine"], MaxBytes: 1000}).Data)
+	requireCode(t, wire.CodeForbidden, reader.fetch(fetchOne{Partition: c.partitions["theirs"], MaxBytes: 1000}).Error)
+	metadata, err := kmsg.NewPtrMetadataRequest().RequestWith(t.Context(), c.kafka("root"))
+	require.NoError(t, err)
+	require.Len(t, metadata.Brokers, 1)
+
+	// The standby cannot know whether root is still an administrator.
+	c.led.stop()
+	awaitStatus(http.StatusServiceUnavailable)
+	standby.awaitSilence()
+	a.as("root").want(http.StatusServiceUnavailable, "POST /v1/cluster/promote", `{"node":2,"mode":"takeover"}`)
+	_, err = standby.promote(withKey(t, standby.dir, nil), takeover)
+	require.NoError(t, err)
+	awaitStatus(http.StatusOK)
+	a.want(http.StatusUnauthorized, mine, "")
+	a.as("reader").want(http.StatusForbidden, theirs, "")
+	c.led, c.root = standby, connect(t, standby.addr, c.as("root"))
+	require.Regexp(t, "standby promoted succeeded", summaries(c.auditRecords(wire.AuditTopic)))
+}
+
+func TestOldSiteStopsWhenItReachesTheNewCluster(t *testing.T) {
+	t.Parallel()
+	first, standby := startSites(t, func(*MemberOptions) {})
+	_, err := standby.promote(client.Options{}, takeover)
+	require.ErrorContains(t, err, "it can reach its cluster")
+	standby.stop()
+	first.dial().append("only at the first site")
+	first.stop()
+	standby.start()
+	standby.awaitSilence()
+	_, err = standby.promote(client.Options{}, takeover)
+	require.NoError(t, err)
+	require.EqualValues(t, 1, standby.dial().append("late"))
+
+	first.start()
+	require.ErrorIs(t, first.ended(), ErrSuperseded)
+	_, err = StartMember(first.options(first.listen()))
+	require.ErrorContains(t, err, "a standby was promoted")
+
+	_, err = Rejoin(first.dir)
+	require.NoError(t, err)
+	first.start()
+	admin := connect(t, standby.addr, client.Options{})
+	require.NoError(t, admin.AddNode(t.Context(), api.NewNode{Node: 1, Address: first.addr, Standby: true}))
+	harness.AwaitCount(t, "records", 2, func() uint64 { return first.Status().CommittedOffset })
+	require.Equal(t, "late", first.dial().value(1))
+}
+
+// The first site is not lost, but only cut off from the standby.
+func TestBucketObjectsToTakeoverAndStopsTheOldSite(t *testing.T) {
+	t.Parallel()
+	first, standby := startSites(t, withBucket(t))
+	standby.stop()
+	require.NoError(t, connect(t, first.addr, client.Options{}).Remove(t.Context(), 2))
+	first.dial().append("only at the first site")
+	first.awaitBackup()
+	first.stop()
+	first.addr = "127.0.0.1:0" // where the standby does not find it
+	first.start()
+	standby.start()
+	standby.awaitSilence()
+	_, err := standby.promote(client.Options{}, takeover)
+	require.ErrorContains(t, err, "the first site may still be running")
+	_, err = standby.promote(client.Options{}, api.PromoteRequest{Mode: api.ModeTakeover, Force: true})
+	require.NoError(t, err)
+	require.ErrorIs(t, first.ended(), ErrSuperseded)
+}
+
+func TestDrillLeavesTheFirstSiteAlone(t *testing.T) {
+	t.Parallel()
+	first, drill := startSites(t, withBucket(t))
+	first.awaitBackup()
+	_, err := drill.promote(client.Options{}, api.PromoteRequest{Mode: api.ModeDrill})
+	require.NoError(t, err)
+	drill.awaitBackup()
+	require.Equal(t, "early", drill.dial().value(0))
+	_, err = connect(t, drill.addr, client.Options{}).Append(t.Context(), nil, []byte("v"))
+	require.ErrorContains(t, err, "drill")
+
+	// At its start, a node looks for the mark, and dials the others.
+	first.stop()
+	first.log = &harness.Output{}
+	first.start()
+	first.awaitLogged("node 1 belongs to cluster")
+	_, err = connect(t, first.addr, client.Options{}).Append(t.Context(), nil, []byte("v"))
+	require.NoError(t, err)
+	first.awaitBackup()
+}
+
+func TestPromotionRefusesShorterRetention(t *testing.T) {
+	t.Parallel()
+	first, standby := startSites(t, func(o *MemberOptions) {
+		o.RetentionAge = map[core.NodeID]time.Duration{1: 1000 * time.Hour, 2: time.Hour}[o.Self]
+	})
+	_, err := client.Call(t.Context(), connect(t, first.addr, client.Options{}), api.SwitchSite, api.NodeIDs{Nodes: []uint16{2}})
+	require.ErrorContains(t, err, "start it with the same retention flags")
+	first.stop()
+	standby.awaitSilence()
+	_, err = standby.promote(client.Options{}, takeover)
+	require.ErrorContains(t, err, "shorter default retention")
+}
+
+// The first site is lost while its standby copies the log again.
+func TestPromotionUsesKeptLog(t *testing.T) {
+	t.Parallel()
+	first, standby := startSites(t, func(o *MemberOptions) {
+		o.MaxDowntime, o.CleanInterval, o.Storage.SegmentBytes = time.Second, 50*time.Millisecond, 16<<10
+		o.CatchUpRate = 1 // so that the copy never ends
+	})
+	standby.stop()
+	p, value := first.dial(), string(make([]byte, 4000))
+	first.eventually("cleaning without the standby", func() error {
+		newAPI(t, first.addr).want(http.StatusOK, "POST /v1/topics/default/trim",
+			fmt.Sprintf(`{"partition":0,"before":%d}`, p.append(value)))
+		if first.Status().FirstOffset < 2 {
+			return errors.New("the log still has the first records")
+		}
+		return nil
+	})
+	for range 200 {
+		p.append(value)
+	}
+	standby.start()
+	standby.awaitLogged("copies the log again")
+	first.stop()
+	standby.awaitSilence()
+	plan, err := standby.promote(client.Options{}, takeover)
+	require.NoError(t, err)
+	require.True(t, plan.UsesKeptLog)
+	require.Equal(t, "early", standby.dial().value(0))
+}
