@@ -4,6 +4,7 @@ package replication
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -11,7 +12,6 @@ import (
 	"os"
 	"os/exec"
 	"runtime"
-	"strconv"
 	"syscall"
 	"testing"
 	"time"
@@ -43,11 +43,17 @@ type host struct {
 // between clients and servers. It skips the test without the necessary permissions.
 func newHosts(t testing.TB, n int, rtt time.Duration) *hosts {
 	t.Helper()
+	return newHostsIn(t, topology{Servers: n, RoundTrip: rtt})
+}
+
+// newHostsIn is like newHosts, for any topology.
+func newHostsIn(t testing.TB, network topology) *hosts {
+	t.Helper()
 	hs := &hosts{}
 	ctx, end := context.WithCancel(context.Background())
 	t.Cleanup(end)
 	var tuns []*os.File
-	for i := range n + 1 {
+	for i := range network.Servers + 1 {
 		h, tun, err := newHost(ctx, i)
 		if errors.Is(err, os.ErrPermission) || errors.Is(err, os.ErrNotExist) {
 			harness.Missing(t, "needs root and /dev/net/tun: %v", err)
@@ -57,7 +63,9 @@ func newHosts(t testing.TB, n int, rtt time.Duration) *hosts {
 		defer tun.Close() // the forwarder has its own copy
 		hs.all, tuns = append(hs.all, h), append(tuns, tun)
 	}
-	forwarder := exec.Command("/proc/self/exe", forwarderCommand, (rtt / 2).String(), strconv.Itoa(len(tuns)))
+	description, err := json.Marshal(network)
+	require.NoError(t, err)
+	forwarder := exec.Command("/proc/self/exe", forwarderCommand, string(description))
 	forwarder.ExtraFiles, forwarder.Stderr = tuns, os.Stderr
 	control, err := forwarder.StdinPipe()
 	require.NoError(t, err)
@@ -177,7 +185,7 @@ func (h *host) dial(ctx context.Context, address string) (c net.Conn, err error)
 	return c, err
 }
 
-// cut starts or stops dropping all packets from and to a host.
+// cut starts or stops dropping all packets from and to a host or, for [siteLink], all packets between sites.
 func (hs *hosts) cut(t testing.TB, host int, cut bool) {
 	t.Helper()
 	command := []byte{byte(host), 0}
