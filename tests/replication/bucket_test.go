@@ -9,7 +9,6 @@ import (
 	"fmt"
 	"io"
 	"math/rand/v2"
-	"net"
 	"net/http"
 	"os/exec"
 	"slices"
@@ -128,16 +127,16 @@ func flaky(*http.Request) seaweed.Fault {
 // pipelinePartitions is the number of partitions of the topics of a pipeline.
 const pipelinePartitions = 3
 
-// runPipeline copies each record of the topic "in" to the same partition of "left" and "right", with its offset as the
-// value. It aborts every third transaction.
-func (c *cluster) runPipeline(ctx context.Context, commits *atomic.Int64) {
-	dial := func(ctx context.Context, _, address string) (net.Conn, error) { return c.connect(ctx, address) }
-	addresses := []string{c.nodes[0].Address(), c.nodes[1].Address(), c.nodes[2].Address()}
+// runPipeline copies each record of the topic "in" to the same partition of "left" and "right", with the value that
+// transform returns. It aborts every third transaction.
+func (c *cluster) runPipeline(
+	ctx context.Context, commits *atomic.Int64, transform func(*kgo.Record) []byte, options ...kgo.Opt,
+) {
+	options = append(c.kafkaOptions(options...), kgo.WithContext(ctx), kgo.TransactionalID("pipeline"),
+		kgo.ConsumerGroup("pipeline"), kgo.InstanceID("only"), kgo.ConsumeTopics("in"),
+		kgo.FetchMaxWait(50*time.Millisecond))
 	for ctx.Err() == nil { // a session that has failed cannot continue
-		s, err := kgo.NewGroupTransactSession(kgo.SeedBrokers(addresses...), kgo.TransactionalID("pipeline"), kgo.ConsumerGroup("pipeline"),
-			kgo.InstanceID("only"), kgo.ConsumeTopics("in"), kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.WithContext(ctx),
-			kgo.FetchIsolationLevel(kgo.ReadCommitted()), kgo.MetadataMinAge(100*time.Millisecond), kgo.ProducerLinger(0), kgo.Dialer(dial),
-			kgo.FetchMaxWait(50*time.Millisecond))
+		s, err := kgo.NewGroupTransactSession(options...)
 		if err != nil {
 			panic(err)
 		}
@@ -151,9 +150,7 @@ func (c *cluster) runPipeline(ctx context.Context, commits *atomic.Int64) {
 			var copies []*kgo.Record
 			for _, r := range records {
 				for _, topic := range []string{"left", "right"} {
-					copies = append(copies, &kgo.Record{
-						Topic: topic, Partition: r.Partition, Value: strconv.AppendInt(nil, r.Offset, 10),
-					})
+					copies = append(copies, &kgo.Record{Topic: topic, Partition: r.Partition, Value: transform(r)})
 				}
 			}
 			sent := s.ProduceSync(ctx, copies...).FirstErr() == nil
@@ -163,6 +160,7 @@ func (c *cluster) runPipeline(ctx context.Context, commits *atomic.Int64) {
 			}
 		}
 		closeOnce()
+		c.t.Logf("the pipeline's session has ended: %v", err)
 	}
 }
 
@@ -186,7 +184,8 @@ func testAllDisksLost(t *testing.T, s3 *seaweed.Server, prefix string) {
 		})
 	}
 	var commits atomic.Int64
-	clients.Go(func() { u.runPipeline(ctx, &commits) })
+	offsetAsValue := func(r *kgo.Record) []byte { return strconv.AppendInt(nil, r.Offset, 10) }
+	clients.Go(func() { u.runPipeline(ctx, &commits, offsetAsValue) })
 	awaitCommits := func() {
 		harness.AwaitCount(t, "commits", commits.Load()+40, commits.Load)
 	}

@@ -27,6 +27,9 @@ type cluster struct {
 	nodes   []*node                                                     // by number, from 1
 	first   bool                                                        // clients get only the address of the first node
 	connect func(ctx context.Context, address string) (net.Conn, error) // used by clients
+
+	// secret is the cluster secret, with which Zue's clients authenticate. It is empty if the cluster has no users.
+	secret string
 }
 
 // node is a zue-server.
@@ -71,13 +74,22 @@ func (c *cluster) connectPastDoors(ctx context.Context, address string) (net.Con
 	return new(net.Dialer).DialContext(ctx, "tcp", c.network.Direct(address))
 }
 
+// options adds to o what a client needs to reach the cluster and to authenticate.
+func (c *cluster) options(o client.Options) client.Options {
+	o.Dial = c.connect
+	if c.secret != "" {
+		o.User, o.Password = api.KeyUser(c.secret), c.secret
+	}
+	return o
+}
+
 // client returns a client that connects only to this node, and does not retry.
 func (n *node) client() *client.Client {
 	n.t.Helper()
 	ctx, cancel := context.WithTimeout(n.t.Context(), clusterTimeout)
 	defer cancel()
 	c, err := client.Dial(ctx, []string{n.Address()},
-		client.Options{NoRetry: true, DialTimeout: 5 * time.Second, Dial: n.connect})
+		n.options(client.Options{NoRetry: true, DialTimeout: 5 * time.Second}))
 	require.NoError(n.t, err)
 	n.t.Cleanup(func() { _ = c.Close() })
 	return c
@@ -95,7 +107,7 @@ func (c *cluster) dial() *client.Client {
 	}
 	ctx, cancel := context.WithTimeout(c.t.Context(), clusterTimeout)
 	defer cancel()
-	all, err := client.Dial(ctx, addresses, client.Options{StallTimeout: 3 * time.Second, Dial: c.connect})
+	all, err := client.Dial(ctx, addresses, c.options(client.Options{StallTimeout: 3 * time.Second}))
 	require.NoError(c.t, err)
 	c.t.Cleanup(func() { _ = all.Close() })
 	return all
@@ -105,7 +117,7 @@ func (c *cluster) dial() *client.Client {
 func (n *node) status() (api.Status, error) {
 	ctx, cancel := context.WithTimeout(n.t.Context(), 10*time.Second)
 	defer cancel()
-	c, err := client.Dial(ctx, []string{n.Address()}, client.Options{NoRetry: true, Dial: n.connect})
+	c, err := client.Dial(ctx, []string{n.Address()}, n.options(client.Options{NoRetry: true}))
 	if err != nil {
 		return api.Status{}, err
 	}
