@@ -45,7 +45,7 @@ var busyFlags = []string{
 // cluster is a cluster of real servers, with TLS, users and a bucket.
 type cluster struct {
 	t       *testing.T
-	nodes   []*node
+	nodes   []*node // without standbys
 	network network.Network
 	dir     string // has the certificates, the secrets and the bucket
 	tls     *tls.Config
@@ -215,7 +215,7 @@ func (c *cluster) checkHealth() (leader *node, err error) {
 			return nil, err
 		}
 		s := status.Cluster
-		hasAllVoters := len(s.Voters) == len(c.nodes) && len(s.Learners) == 0 && !s.Changing
+		hasAllVoters := len(s.Voters) == len(c.nodes) && slices.Equal(s.Learners, s.Standbys) && !s.Changing
 		agreesOnLeader := s.Leader != 0 && (leader == nil || leader.ID == int(s.Leader))
 		leadsLaggingNode := int(s.Leader) == n.ID && s.InSync < len(c.nodes)
 		if !hasAllVoters || !agreesOnLeader || leadsLaggingNode || status.Role == "joining" {

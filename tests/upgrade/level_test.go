@@ -34,16 +34,7 @@ func (u *upgradeTest) raiseLevel(oldLevel uint8) {
 	require.LessOrEqual(u.t, status.FormatLevel, oldLevel, "the level has risen by itself")
 	require.Greater(u.t, level, oldLevel, "the build tag nextlevel must add a level above those of all releases")
 
-	u.inject(fmt.Sprint("raise the format level to ", level), leader, func(*node) {
-		// A new leader refuses until each follower has reported its highest level.
-		harness.Eventually(u.t, "cluster raise-level", func() error {
-			_, err := u.runClient(leader.version, u.nodes, "", "cluster", "raise-level", strconv.Itoa(int(level)))
-			return err
-		})
-		for _, n := range u.nodes {
-			u.awaitStatus(n, "the new level", func(s api.Status) bool { return s.FormatLevel == level })
-		}
-	})
+	u.raiseLevelTo(level)
 	refusal := fmt.Sprint("format level ", level)
 	u.inject("downgrade after raising the level", u.randomNode(), func(n *node) { u.tryDowngrade(n, refusal) })
 
@@ -53,6 +44,21 @@ func (u *upgradeTest) raiseLevel(oldLevel uint8) {
 		u.checkEverything()
 		u.requireRefusedRestore(backup, refusal)
 		u.requireRefusedRestore(u.bucket(), refusal)
+	})
+}
+
+// raiseLevelTo raises the format level under load, and waits until all nodes have it.
+func (u *upgradeTest) raiseLevelTo(level uint8) {
+	leader := u.awaitHealthy()
+	u.inject(fmt.Sprint("raise the format level to ", level), leader, func(*node) {
+		// A new leader refuses until each follower has reported its highest level.
+		harness.Eventually(u.t, "cluster raise-level", func() error {
+			_, err := u.runClient(leader.version, u.nodes, "", "cluster", "raise-level", strconv.Itoa(int(level)))
+			return err
+		})
+		for _, n := range u.nodes {
+			u.awaitStatus(n, "the new level", func(s api.Status) bool { return s.FormatLevel == level })
+		}
 	})
 }
 

@@ -2,9 +2,9 @@
 
 // Package upgrade runs a cluster of real servers with all of Zue's features in use at once, and checks that faults lose
 // nothing. In TestUpgrade, the faults include upgrades from an earlier release, and downgrades to it. TestSoak runs one
-// version for a long time, and also looks for leaks.
+// version for a long time, and also looks for leaks. TestStandbyAfterUpgrade gives a cluster of release 0.9 a standby.
 //
-// Both tests share the workload (workload_test.go) and its checkers (check_test.go). The workload remembers the outcome
+// The tests share the workload (workload_test.go) and its checkers (check_test.go). The workload remembers the outcome
 // of each change that it requests. From time to time, a test pauses it, reads the contents of each node, and has the
 // checkers compare them with these outcomes.
 package upgrade
