@@ -54,7 +54,8 @@ func startSingle(t *testing.T, s client.Settings, flags ...string) *cluster {
 // returns the sorted times from when each record was due to its acknowledgement.
 func produceAt(t *testing.T, n *node, megabytesPerSecond int, duration time.Duration) (latencies []time.Duration) {
 	k, err := kgo.NewClient(kgo.SeedBrokers(n.Address()), kgo.DefaultProduceTopic("load"), kgo.ProducerLinger(0),
-		kgo.ProducerBatchCompression(kgo.NoCompression()), kgo.RecordPartitioner(kgo.ManualPartitioner()))
+		kgo.ProducerBatchCompression(kgo.NoCompression()), kgo.RecordPartitioner(kgo.ManualPartitioner()),
+		n.kafkaDialer())
 	require.NoError(t, err)
 	defer k.Close()
 	value := make([]byte, 1000)
