@@ -44,6 +44,9 @@ func (n *node) promoteDisk(disk *vfs.Mem, mode catalog.PromotionMode) (promoted,
 	rng := n.random("promotions")
 	machine := &node{world: n.world, id: n.id, disk: disk}
 	former := n.identity(disk).Cluster
+	if former == 0 {
+		return promoted{}, core.ErrNoStandby // it had not saved that it has joined
+	}
 	for {
 		machine.fault = diskFault{opsUntilFailure: pick(rng, 0, 1+rng.IntN(80))}
 		machine.disk.Inject(machine.injectDiskFault)
