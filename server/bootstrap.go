@@ -32,7 +32,8 @@ var (
 	// ErrNoRefusal is returned by [Rejoin] and [StaySeparate] if the data directory records no conflict with an earlier
 	// cluster that they could resolve.
 	ErrNoRefusal = errors.New(
-		"the directory has no conflict with an earlier cluster for this command to resolve, so nothing was changed")
+		"the directory has no conflict with an earlier cluster for this command to resolve, so nothing was changed; " +
+			"if a standby was promoted, start the server once, so that it learns of that")
 )
 
 // bootstrapFiles names the files in the data directory in which a node records the peers that it has seen and any

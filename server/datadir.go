@@ -141,7 +141,8 @@ func replaceDamaged(dir string, id core.Identity) (old string, err error) {
 
 // swapForEmpty moves the log in dir, which belongs to the node id, to oldDir, and puts an empty log in its place.
 func swapForEmpty(dir, oldDir string, id core.Identity) error {
-	return rebuild.Swap(vfs.OS{}, dir, oldDir, func(stagingDir string) error { return createEmptyLog(dir, stagingDir, id) })
+	empty := func(stagingDir string) error { return createEmptyLog(dir, stagingDir, id) }
+	return rebuild.Swap(vfs.OS{}, dir, oldDir, empty)
 }
 
 // createEmptyLog creates an empty log in stagingDir, as a replacement for the log in dir. If id says that the node is a

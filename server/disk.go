@@ -70,6 +70,8 @@ func (in *instance) hostStatus() api.HostStatus {
 		"sync":                             o.Storage.Sync.String(),
 		"retention-age":                    o.RetentionAge.String(),
 		"retention-size":                   strconv.FormatInt(o.RetentionBytes, 10),
+		"offsets-retention":                o.Server.OffsetsRetention.String(),
+		"transactional-id-retention":       o.Server.TransactionalIDRetention.String(),
 		"max-downtime":                     o.MaxDowntime.String(),
 		"max-partitions":                   strconv.Itoa(o.Server.MaxPartitions),
 		"segment-age":                      o.Deadlines.SegmentAge.String(),

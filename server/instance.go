@@ -242,6 +242,7 @@ func (in *instance) raftConfig() core.Config {
 		MayBootstrap:    in.cluster.MayBootstrap,
 		CheckpointBytes: o.checkpointBytes(),
 	}
+	c.OffsetsRetention, c.TransactionalIDRetention = o.Server.OffsetsRetention, o.Server.TransactionalIDRetention
 	c.Defaults.SegmentMillis = o.Deadlines.SegmentAge.Milliseconds()
 	c.Defaults.MaxCompactionLagMillis = o.Deadlines.MaxCompactionLag.Milliseconds()
 	if o.RetentionAge > 0 {

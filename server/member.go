@@ -290,8 +290,8 @@ func (m *Member) supervise(in *instance) (*instance, error) {
 	}
 }
 
-// restart ends an instance whose node has failed. If the log is damaged, or is that of a standby that is too far behind,
-// it starts a new instance with an empty log. New connections wait for it in the listener's queue.
+// restart ends an instance whose node has failed. If the log is damaged, or is that of a standby that is too far
+// behind, it starts a new instance with an empty log. New connections wait for it in the listener's queue.
 func (m *Member) restart(in *instance) (*instance, error) {
 	cause := in.node.Err()
 	grace, cancel := context.WithTimeout(context.Background(), drainTimeoutAfterFailure)

@@ -30,7 +30,7 @@ var exampleMembers = map[string]any{
 	"quotas": []api.Quota{{QuotaEntity: api.QuotaEntity{Prefix: "a"}, Name: api.StoredBytes, Value: 1}},
 	"topic":  "theirs", "name": "new", "partition": 0, "before": 1, "changes": []api.TopicChange{{Op: api.DeleteTopic, Name: "theirs"}},
 	"user": "writer", "permission": "read", "on": "new", "id": "0123456789abcdef", "group": "g",
-	"node": 2, "nodes": []int{2}, "address": "127.0.0.1:1", "level": 1, "offset": 0,
+	"node": 2, "nodes": []int{2}, "address": "127.0.0.1:1", "level": 1, "offset": 0, "mode": api.ModeTakeover,
 	"role": "r", "principal": "User:nobody", "acls": []api.ACL{readAllGroups},
 	"subject": "theirs-value", "schema": `"int"`,
 }

@@ -1,6 +1,7 @@
 package server
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -35,8 +36,8 @@ var promotionModes = []string{
 	catalog.Takeover: api.ModeTakeover, catalog.Drill: api.ModeDrill, catalog.WritableDrill: api.ModeWritableDrill,
 }
 
-const shorterRetentionWarning = "this standby has a shorter default retention than the voters, " +
-	"so it would delete records after a promotion: restart it with the same retention flags"
+// recentRefusal is the age up to which a refused handshake shows that a server is running at a voter's address.
+const recentRefusal = 5 * time.Second
 
 // promotion is a request to promote a standby that has passed all checks.
 type promotion struct {
@@ -59,7 +60,7 @@ func (in *instance) requestPromotion(c *broker.Caller, request api.PromoteReques
 	if err := c.CheckAdministrator(); err != nil {
 		return api.PromotePlan{}, err
 	}
-	p, plan, err := in.planPromotion(request)
+	p, plan, err := in.planPromotion(request, c.Requester().User == broker.Anonymous)
 	if err != nil {
 		return plan, errcode.New(errcode.ChangeRefused, "node %d was not promoted: %v", request.Node, err)
 	}
@@ -76,7 +77,9 @@ func (in *instance) requestPromotion(c *broker.Caller, request api.PromoteReques
 }
 
 // planPromotion checks a request to promote this node, and chooses the log to use.
-func (in *instance) planPromotion(request api.PromoteRequest) (p promotion, plan api.PromotePlan, err error) {
+func (in *instance) planPromotion(
+	request api.PromoteRequest, anonymous bool,
+) (p promotion, plan api.PromotePlan, err error) {
 	if self := in.member.opts.Self; core.NodeID(request.Node) != self {
 		return p, plan, fmt.Errorf("the request has reached node %d: name only the standby in --nodes", self)
 	}
@@ -87,12 +90,17 @@ func (in *instance) planPromotion(request api.PromoteRequest) (p promotion, plan
 	}
 	log, err := in.node.CheckPromotion(in.broker.Limits.Stopping, p.mode)
 	isTakeover := p.mode == catalog.Takeover
-	if errors.Is(err, core.ErrLeaderAlive) || err == nil && isTakeover && in.cluster.ReachesMajority(&st) {
+	switch {
+	case errors.Is(err, core.ErrLeaderAlive), err == nil && isTakeover && in.reachesCluster(&st):
 		return p, plan, errors.New(`it can reach its cluster: use "cluster switch", which loses nothing, ` +
 			"or --drill to rehearse; if the first site is beyond repair, stop its nodes")
-	}
-	if err != nil {
+	case err != nil:
 		return p, plan, err
+	case !isTakeover && !request.Force && !in.reachesCluster(&st):
+		return p, plan, errors.New("it cannot reach its cluster, and after a drill it can never take over: " +
+			"leave out --drill in a real disaster, or pass --force")
+	case st.ShorterRetention != nil:
+		return p, plan, st.ShorterRetention
 	}
 	if p.kept = in.keptLog(st.Cluster, log); p.kept.CommitIndex > 0 {
 		log = p.kept
@@ -102,18 +110,41 @@ func (in *instance) planPromotion(request api.PromoteRequest) (p promotion, plan
 			`if its log was damaged, "zue-server recover --from" can salvage the one in old/damaged-*`,
 			core.ErrIncompleteLog)
 	}
-	if st.ShorterRetention && !request.Force {
-		return p, plan, errors.New(shorterRetentionWarning + ", or pass --force")
-	}
-	if isTakeover && !request.Force {
-		err = in.checkBucketAllowsTakeover(&st, p.kept)
+	if isTakeover {
+		err = cmp.Or(in.checkNoVoterRefuses(&st, anonymous), in.checkBucketAllowsTakeover(&st, p.kept, request.Force))
 	}
 	return p, api.PromotePlan{CompleteUpTo: timeOf(log.UpToMillis), UsesKeptLog: p.kept.CommitIndex > 0}, err
 }
 
-// checkBucketAllowsTakeover returns an error if the bucket shows that another standby was promoted, or has records that
-// this one is missing. The first site may then be running behind a broken link, and the mark would stop it.
-func (in *instance) checkBucketAllowsTakeover(st *core.Status, kept core.CompleteLog) error {
+// reachesCluster reports whether this node has just heard from a leader, or is connected to a majority of the voters.
+func (in *instance) reachesCluster(st *core.Status) bool {
+	heardLeader := st.LeaderSilentTicks <= core.SlowStepTimeouts*cluster.ElectionTicks
+	return st.Role == core.RoleLeader || heardLeader || in.cluster.ReachesMajority(st)
+}
+
+// checkNoVoterRefuses returns an error if a server at a voter's address refuses this node. The first site is then
+// running, and this node may be a clone, have the wrong secret, or have missed a restore.
+//
+// For an anonymous client, an earlier refusal counts too, because the cluster may have got a secret and users since.
+func (in *instance) checkNoVoterRefuses(st *core.Status, anonymous bool) error {
+	for _, voter := range st.Voters {
+		at, reason := in.cluster.LastRefusal(voter.Node())
+		switch {
+		case time.Since(at) < recentRefusal:
+			return fmt.Errorf("a server is running at the address of node %d, but the handshake fails (%s): "+
+				"correct that, or stop that server", voter.Node(), reason)
+		case anonymous && !at.IsZero():
+			return fmt.Errorf("the last handshake with node %d has failed (%s): "+
+				"pass this node's admin.key in --key-file", voter.Node(), reason)
+		}
+	}
+	return nil
+}
+
+// checkBucketAllowsTakeover returns an error if the bucket shows that another standby was promoted. Unless force is
+// set, it also does so if the bucket has records that this node is missing. The first site may then be running behind a
+// broken link, and the mark would stop it.
+func (in *instance) checkBucketAllowsTakeover(st *core.Status, kept core.CompleteLog, force bool) error {
 	b := in.member.opts.Backup.Bucket
 	if b == nil {
 		return nil
@@ -122,15 +153,16 @@ func (in *instance) checkBucketAllowsTakeover(st *core.Status, kept core.Complet
 	var objection error
 	err := withTimeout(promotionBucketTimeout, func(ctx context.Context) error {
 		if replaced, ok := errors.AsType[*upload.ReplacedError](upload.CheckNotReplaced(ctx, b, st.Cluster)); ok {
-			objection = fmt.Errorf("another standby was promoted to cluster %016x: add this node to that cluster, "+
-				"or pass --force if it is gone", replaced.Cluster)
+			objection = fmt.Errorf("another standby was promoted to cluster %016x: add this node to that cluster; "+
+				"if it is gone for good, delete the object %s", replaced.Cluster, replaced.Mark)
 			return nil
 		}
 		end, err := repository.FindRestorableEnd(ctx, upload.RepositoryOf(b, st.Cluster), repository.Cluster(st.Cluster))
-		if end.Offset > st.EndOffset || kept.CommitIndex > 0 && end.Index > kept.CommitIndex {
-			objection = fmt.Errorf("the backup in %s has records that this node is missing, "+
-				"so the first site may still be running. "+
-				`If it is gone, "zue-server restore" loses less, and --force is faster`, b)
+		hasMore := end.Offset > st.EndOffset || kept.CommitIndex > 0 && end.Index > kept.CommitIndex
+		if hasMore && !force {
+			objection = fmt.Errorf("the backup in %s ends at global offset %d, and has records that this node is "+
+				"missing. Make sure that the first site is not running any more, and pass --force; "+
+				`"zue-server leftovers" can export those records later`, b, end.Offset)
 		}
 		return err
 	})
@@ -165,7 +197,8 @@ func (m *Member) promote(in *instance, p promotion) (*instance, error) {
 	if err != nil {
 		return nil, err
 	}
-	failure := core.Promote(log, p.mode, newRand(), time.Now())
+	config := in.raftConfig()
+	failure := core.Promote(log, p.mode, config.DefaultRetention(), newRand(), time.Now())
 	if failure != nil {
 		m.logger.Error("the promotion has failed", "node", m.opts.Self, "err", failure)
 		_ = log.Close() // any failure of the log is reported when it is opened again
@@ -219,8 +252,8 @@ func (in *instance) pruneKeptLogs() {
 	}
 }
 
-// checkNotReplaced refuses to start a node whose bucket says that a promoted standby has replaced its cluster. Otherwise
-// the node could accept appends until it has looked at the bucket again.
+// checkNotReplaced refuses to start a node whose bucket says that a promoted standby has replaced its cluster.
+// Otherwise the node could accept appends until it has looked at the bucket again.
 func (m *Member) checkNotReplaced(ctx context.Context, clusterID uint64) error {
 	err := upload.CheckNotReplaced(ctx, m.opts.Backup.Bucket, clusterID)
 	if replaced, ok := errors.AsType[*upload.ReplacedError](err); ok {
@@ -259,11 +292,10 @@ func (in *instance) describeStandby(st *api.Status) {
 		return
 	}
 	silent := time.Duration(raft.LeaderSilentTicks) * in.cluster.Tick()
-	heardLeader := raft.Role == core.RoleLeader || silent <= core.SlowStepTimeouts*cluster.ElectionTicks*in.cluster.Tick()
 	st.Standby = &api.StandbyStatus{
 		LastTerm:            raft.LastTerm,
 		LeaderSilentSeconds: silent.Seconds(),
-		ReachesCluster:      heardLeader || in.cluster.ReachesMajority(&raft),
+		ReachesCluster:      in.reachesCluster(&raft),
 	}
 	log := raft.Complete
 	if kept := in.keptLog(raft.Cluster, log); kept.CommitIndex > 0 {
@@ -271,7 +303,8 @@ func (in *instance) describeStandby(st *api.Status) {
 		st.Standby.KeptLog = rebuild.KeptPath(in.member.opts.Dir, kept)
 	}
 	st.Standby.Complete, st.Standby.CompleteUpTo = log.CommitIndex > 0, timeOf(log.UpToMillis)
-	if raft.ShorterRetention {
-		st.Warnings = append(st.Warnings, shorterRetentionWarning)
+	if raft.ShorterRetention != nil {
+		st.Standby.ShorterRetention = true
+		st.Warnings = append(st.Warnings, raft.ShorterRetention.Error())
 	}
 }

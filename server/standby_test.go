@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net/http"
 	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 
@@ -15,9 +16,11 @@ import (
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication"
+	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/conf"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/server/internal/broker"
+	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/bucket"
 	"github.com/zue-log/zue/tests/harness"
 )
@@ -193,7 +196,7 @@ func TestBucketObjectsToTakeoverAndStopsTheOldSite(t *testing.T) {
 	standby.start()
 	standby.awaitSilence()
 	_, err := standby.promote(client.Options{}, takeover)
-	require.ErrorContains(t, err, "the first site may still be running")
+	require.ErrorContains(t, err, "has records that this node is missing")
 	_, err = standby.promote(client.Options{}, api.PromoteRequest{Mode: api.ModeTakeover, Force: true})
 	require.NoError(t, err)
 	require.ErrorIs(t, first.ended(), ErrSuperseded)
@@ -220,17 +223,87 @@ func TestDrillLeavesTheFirstSiteAlone(t *testing.T) {
 	first.awaitBackup()
 }
 
-func TestPromotionRefusesShorterRetention(t *testing.T) {
+func TestStandbyWithShorterRetentionCannotTakeOver(t *testing.T) {
 	t.Parallel()
-	first, standby := startSites(t, func(o *MemberOptions) {
-		o.RetentionAge = map[core.NodeID]time.Duration{1: 1000 * time.Hour, 2: time.Hour}[o.Self]
-	})
-	_, err := client.Call(t.Context(), connect(t, first.addr, client.Options{}), api.SwitchSite, api.NodeIDs{Nodes: []uint16{2}})
-	require.ErrorContains(t, err, "start it with the same retention flags")
+	for flag, shorten := range map[string]func(*MemberOptions){
+		"no --retention-age":           func(o *MemberOptions) { o.RetentionAge = time.Hour },
+		"--offsets-retention 168h0m0s": func(o *MemberOptions) { o.Server.OffsetsRetention = time.Hour },
+	} {
+		t.Run(flag, func(t *testing.T) {
+			t.Parallel()
+			first, standby := startSites(t, func(o *MemberOptions) {
+				if o.Self == 2 {
+					shorten(o)
+				}
+			})
+			standby.eventually("a warning", func() error {
+				if !standby.Status().Standby.ShorterRetention {
+					return errors.New("there is none")
+				}
+				return nil
+			})
+			admin := connect(t, first.addr, client.Options{})
+			_, err := client.Call(t.Context(), admin, api.SwitchSite, api.NodeIDs{Nodes: []uint16{2}})
+			require.ErrorContains(t, err, "start it with the same retention flags")
+			first.stop()
+			standby.awaitSilence()
+			_, err = standby.promote(client.Options{}, api.PromoteRequest{Mode: api.ModeTakeover, Force: true})
+			require.ErrorContains(t, err, flag)
+		})
+	}
+}
+
+// The first site gets a secret, and the standby is forgotten. Through the mark, anybody could then stop the first site.
+func TestStandbyThatIsRefusedCannotTakeOver(t *testing.T) {
+	t.Parallel()
+	var secretFile string
+	first, standby := startSites(t, func(o *MemberOptions) { o.SecretFile = secretFile })
 	first.stop()
+	secretFile = writeFile(t, filepath.Join(t.TempDir(), "secret"), testSecret)
+	first.start()
+	secretFile = ""
 	standby.awaitSilence()
-	_, err = standby.promote(client.Options{}, takeover)
-	require.ErrorContains(t, err, "shorter default retention")
+	forced := api.PromoteRequest{Mode: api.ModeTakeover, Force: true}
+	standby.awaitLogged("secret")
+	_, err := standby.promote(withKey(t, standby.dir, nil), forced)
+	require.ErrorContains(t, err, "a server is running at the address of node 1")
+
+	first.stop()
+	standby.eventually("an old refusal", func() error {
+		if _, err = standby.promote(client.Options{}, forced); strings.Contains(fmt.Sprint(err), "a server is running") {
+			return err
+		}
+		return nil
+	})
+	require.ErrorContains(t, err, "admin.key")
+	_, err = standby.promote(withKey(t, standby.dir, nil), forced)
+	require.NoError(t, err)
+}
+
+func TestSecondPromotedStandbyStops(t *testing.T) {
+	t.Parallel()
+	first, winner := startSites(t, withBucket(t))
+	loser := first.addStandby(connect(t, first.addr, client.Options{}))
+	first.awaitBackup()
+	first.stop()
+	loser.stop()
+	winner.awaitSilence()
+	_, err := winner.promote(client.Options{}, api.PromoteRequest{Mode: api.ModeDrill})
+	require.ErrorContains(t, err, "leave out --drill in a real disaster")
+	newAPI(t, winner.addr).want(http.StatusOK, "POST /v1/cluster/promote", `{"node":2,"mode":"takeover"}`)
+	winner.awaitLogged("standby promoted")
+	winner.dial().append("late")
+	winner.awaitBackup()
+
+	// The other standby has passed its checks at the same time.
+	log, err := storage.Open(loser.dir, storage.Options{ManualCommit: true})
+	require.NoError(t, err)
+	err = core.Promote(log, catalog.Takeover, catalog.DefaultRetention{}, newRand(), time.Now())
+	require.NoError(t, errors.Join(err, log.Close()))
+	loser.start()
+	require.ErrorContains(t, loser.ended(), "promoted to cluster "+winner.Status().Cluster.ID)
+	winner.dial().append("later")
+	winner.awaitBackup()
 }
 
 // The first site is lost while its standby copies the log again.
@@ -238,7 +311,8 @@ func TestPromotionUsesKeptLog(t *testing.T) {
 	t.Parallel()
 	first, standby := startSites(t, func(o *MemberOptions) {
 		o.MaxDowntime, o.CleanInterval, o.Storage.SegmentBytes = time.Second, 50*time.Millisecond, 16<<10
-		o.CatchUpRate = 1 // so that the copy never ends
+		o.CatchUpRate = 1          // so that the copy never ends
+		o.RetentionAge = time.Hour // which the unfinished copy does not know yet
 	})
 	standby.stop()
 	p, value := first.dial(), string(make([]byte, 4000))

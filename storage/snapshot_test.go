@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/zue-log/zue/storage/batch"
+	"github.com/zue-log/zue/storage/executor"
 	"github.com/zue-log/zue/storage/vfs"
 )
 
@@ -70,7 +71,10 @@ func openCopy(disk *vfs.Mem) (*Log, error) {
 }
 
 func TestSnapshotHasCommittedEntriesOnly(t *testing.T) {
-	l := open(t, "d", Options{FS: vfs.NewMem(), ManualCommit: true, SegmentBytes: MinSegmentBytes, IndexInterval: 256})
+	background := executor.NewManual(time.Unix(1, 0))
+	l := open(t, "d", Options{
+		FS: vfs.NewMem(), Executor: background, ManualCommit: true, SegmentBytes: MinSegmentBytes, IndexInterval: 256,
+	})
 	require.NoError(t, l.SetState(State{Data: []byte("mine"), HasTopics: true, KeepFromIndex: 5}))
 	const entries = 100
 	for i := range uint64(entries) {
@@ -80,6 +84,7 @@ func TestSnapshotHasCommittedEntriesOnly(t *testing.T) {
 	require.NoError(t, l.Sync())
 	for committed := range uint64(entries + 1) {
 		require.NoError(t, l.Commit(committed))
+		background.Advance(time.Second) // a segment has an index only once it is sealed
 		snap, err := l.Snapshot(func(saved []byte) ([]byte, error) { return append(saved, '!'), nil })
 		require.NoError(t, err)
 		require.Equal(t, committed, snap.EndOffset())

@@ -67,7 +67,8 @@ var slowTopicProblems = map[string]string{
 // A "superseded-" log had diverged from the cluster's log, so it may have records that no other node has.
 func oldDirectoryProblem(dir string) string {
 	if strings.HasPrefix(path.Base(dir), "superseded-") {
-		return dir + ` may have the only copy of acknowledged records: read them with "zue-server restore" before you delete it`
+		return dir + ` may have the only copy of acknowledged records: before you delete it, read them with ` +
+			`"zue-server restore", or after a promotion with "zue-server leftovers"`
 	}
 	if strings.HasPrefix(path.Base(dir), "standby-") {
 		return dir + " is a log that the node kept as a standby, and normally deletes by itself: " +

@@ -79,14 +79,18 @@ func (c *Cluster) AgainstRemoving(nodes []uint16) string {
 }
 
 // AgainstSwitching returns a reason not to make the given nodes the only voters, or "" if there is none. It checks only
-// that they can continue the backup, and read the records in tiered storage. There must be a leader.
+// that they would delete no data that the leader keeps, and see its bucket. There must be a leader.
 func (c *Cluster) AgainstSwitching(voters []uint16) string {
 	for _, id := range voters {
 		n := c.Node(id)
-		if n == nil || n.Status == nil || c.Leader.Bucket == nil || slices.Contains(c.Leader.Cluster.Voters, id) {
+		if n == nil || n.Status == nil || slices.Contains(c.Leader.Cluster.Voters, id) {
 			continue
 		}
-		if b := n.Status.Bucket; b == nil || b.Differs {
+		if s := n.Status.Standby; s != nil && s.ShorterRetention {
+			return fmt.Sprintf("nothing was switched, because node %d would delete data that the leader keeps: "+
+				`start it with the same retention flags, which "zue-client status" lists`, id)
+		}
+		if b := n.Status.Bucket; c.Leader.Bucket != nil && (b == nil || b.Differs) {
 			return fmt.Sprintf("nothing was switched, because node %d does not see the leader's bucket: "+
 				"start it with the same --bucket, and check that it is mounted", id)
 		}

@@ -66,6 +66,9 @@ func (c *Cluster) Warnings() []string {
 		}
 	}
 	for _, n := range c.Nodes {
+		if n.IsDrill() {
+			continue // standbyProblems reports it
+		}
 		if n.Err != nil && c.standbyKeepsUp(n.ID) {
 			continue // it is at another site, which this machine does not have to reach
 		}
@@ -85,7 +88,7 @@ func (c *Cluster) Warnings() []string {
 		if n.Status.Failed != "" {
 			add("%s", n.failureMessage())
 		}
-		for _, w := range n.Status.Warnings {
+		for _, w := range slices.DeleteFunc(slices.Clone(n.Status.Warnings), c.concernsDrill) {
 			if nodes := reportedBy[w]; len(nodes) > 1 {
 				add("nodes %s: %s", strings.Join(nodes, ", "), w) // add drops the repeats
 			} else {
@@ -205,7 +208,9 @@ func (c *Cluster) Lagging() (found []Problem) {
 
 // deletingFlags are the server flags that control when old records and backups are deleted. It is an urgent problem if
 // their values differ between nodes, because retention may then stop, or delete data that should be kept.
-var deletingFlags = []string{"--retention-age", "--retention-size", "--bucket-keep"}
+var deletingFlags = []string{
+	"--retention-age", "--retention-size", "--bucket-keep", "--offsets-retention", "--transactional-id-retention",
+}
 
 // differences returns a problem for each version or setting that differs between nodes, and for clocks that disagree.
 func (c *Cluster) differences() (found []Problem) {

@@ -1,8 +1,10 @@
 package health
 
 import (
+	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/zue-log/zue/internal/units"
@@ -12,6 +14,27 @@ import (
 // longStandbyLag is the lag at which a standby is reported even if it is missing only a few records. The alert
 // ZueStandbyLag uses the same limit.
 const longStandbyLag = time.Minute
+
+// PromotedError is the [Node.Err] of a standby that no longer belongs to the cluster, because it was promoted.
+type PromotedError struct{ Mode string }
+
+// Error implements error.
+func (e *PromotedError) Error() string {
+	return fmt.Sprintf("it was promoted (%s), and belongs to a new cluster", e.Mode)
+}
+
+// IsDrill reports whether the node has left the cluster for a drill.
+func (n *Node) IsDrill() bool {
+	p, promoted := errors.AsType[*PromotedError](n.Err)
+	return promoted && p.Mode != api.ModeTakeover
+}
+
+// concernsDrill reports whether a node's warning only says that it cannot connect to the node of a drill.
+func (c *Cluster) concernsDrill(warning string) bool {
+	return slices.ContainsFunc(c.Nodes, func(n Node) bool {
+		return n.IsDrill() && strings.HasPrefix(warning, fmt.Sprintf("no connection to node %d ", n.ID))
+	})
+}
 
 // Standbys returns the ids of the standbys, according to the leader or else to the first node that knows any.
 func (c *Cluster) Standbys() []uint16 {
@@ -88,6 +111,8 @@ func (c *Cluster) standbyProblems() (found []Problem) {
 	for _, id := range c.Standbys() {
 		own, r := c.OwnStandbyStatus(id), c.Replica(id)
 		switch {
+		case c.Node(id) != nil && c.Node(id).IsDrill():
+			add(`node %d was promoted for a drill: afterwards, run "zue-client cluster remove %[1]d"`, id)
 		case own != nil && own.KeptLog != "":
 			add("standby %d is copying the log again: do not delete %s, because a promotion needs that older log "+
 				"until the copy is complete", id, own.KeptLog)

@@ -34,7 +34,7 @@ const (
 type PromoteRequest struct {
 	Node   uint16 `json:"node" doc:"The id of the standby. A node with another id refuses the request."`
 	Mode   string `json:"mode" enum:"takeover,drill,writable-drill" doc:"A drill does not stop the standby's cluster."`
-	Force  bool   `json:"force,omitempty" doc:"Promote even if the bucket has newer records or shows another promotion, or if this node has a shorter default retention."`
+	Force  bool   `json:"force,omitempty" doc:"Take over even if the bucket has newer records, or run a drill although the cluster cannot be reached."`
 	DryRun bool   `json:"dry_run,omitempty" doc:"Only check whether the node could be promoted."`
 }
 
@@ -59,6 +59,8 @@ type StandbyStatus struct {
 	// ReachesCluster says that the node has just heard from a leader, or is connected to a majority of the voters. It
 	// then refuses a takeover.
 	ReachesCluster bool `json:"reaches_cluster"`
+	// ShorterRetention says that the node's flags would delete data that the voters keep, so it must not take over.
+	ShorterRetention bool `json:"shorter_retention,omitempty"`
 }
 
 // PromotionStatus describes the promotion that has formed a cluster.

@@ -163,7 +163,8 @@ func (t *Transport) checkChallenge(
 		return nil, nil, err
 	}
 	if c.Version > hello.Version {
-		return nil, nil, malformed(fmt.Errorf("node %d has chosen version %d, which was not offered", hello.To, c.Version))
+		err := fmt.Errorf("node %d has chosen version %d, which was not offered", hello.To, c.Version)
+		return nil, nil, malformed(err)
 	}
 	if c.Node != hello.To {
 		return nil, nil, refuse(t.opts.Self, hello.To, fmt.Sprintf(

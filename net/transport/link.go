@@ -42,6 +42,8 @@ type link struct {
 	closed        bool
 	address       string // of the last connection
 	lastError     string
+	refusedAt     time.Time // see ConnStatus
+	refusal       string
 	dropped       uint64
 
 	// Used only by the link's goroutine.
@@ -393,6 +395,13 @@ func (l *link) disconnected(err error) {
 	text := describeDisconnect(err, l.peer.id)
 	l.mu.Lock()
 	l.lastError = text
+	if l.conn != nil {
+		l.refusedAt, l.refusal = time.Time{}, ""
+	}
+	// A malformed response may come from any program that has got the node's address.
+	if r, ok := errors.AsType[*refusal](err); ok && l.conn == nil && r.code != wire.CodeInvalidMessage {
+		l.refusedAt, l.refusal = time.Now(), text
+	}
 	l.clear()
 	l.mu.Unlock()
 	if l.lastLogged != text {
@@ -424,5 +433,9 @@ func (l *link) clear() {
 func (l *link) status() ConnStatus {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return ConnStatus{Connected: l.conn != nil, LastError: l.lastError, QueuedBytes: l.queue.bytes, Dropped: l.dropped}
+	s := ConnStatus{Connected: l.conn != nil, LastError: l.lastError, QueuedBytes: l.queue.bytes, Dropped: l.dropped}
+	if !s.Connected {
+		s.RefusedAt, s.Refusal = l.refusedAt, l.refusal
+	}
+	return s
 }

@@ -20,8 +20,8 @@ func (n Notice) Error() string { return "its cluster has been replaced by a prom
 // signNotice returns the message of the error frame for a notice: a signature, a space, and the text. The signature
 // covers the acceptor's proof, so it is valid in only one handshake.
 //
-// Without a signature, a host that has taken over a node's address could pass on another node's challenge, and then forge a
-// notice.
+// Without a signature, a host that has taken over a node's address could pass on another node's challenge, and then
+// forge a notice.
 func signNotice(secret string, acceptorProof []byte, text string) string {
 	if secret == "" {
 		return " " + text

@@ -223,6 +223,10 @@ type ConnStatus struct {
 	// LastError is why the last attempt to connect or the last connection failed. It stays set after a successful
 	// attempt; empty if nothing has failed.
 	LastError string
+	// RefusedAt is when one of the two nodes last refused the other's handshake, and Refusal the reason. Both are zero
+	// if that has not happened since the last connection.
+	RefusedAt time.Time
+	Refusal   string
 	// QueuedBytes is the size of the frames that wait to be written.
 	QueuedBytes int
 	// Dropped counts the frames that were dropped.

@@ -145,7 +145,8 @@ func (c Code) MaybeApplied() bool {
 		CodeLogFull, CodeOverloaded, CodeProducerFenced, CodeSequenceGap, CodeNotLeader, CodeOffsetMismatch,
 		CodeInsufficientISR, CodeChangeRefused, CodeUnknownTopic, CodeTopicExists, CodeInvalidTopic,
 		CodeUnauthenticated, CodeForbidden, CodeTLSRequired, CodeInvalidUser, CodeUnknownUser, CodeUnknownProducer,
-		CodeUnknownGroup, CodeGroupNotEmpty, CodeQuotaExceeded, CodeUnknownSchema, CodeSchemaRefused:
+		CodeUnknownGroup, CodeGroupNotEmpty, CodeQuotaExceeded, CodeUnknownSchema, CodeSchemaRefused,
+		CodeClusterReplaced:
 		return false
 	}
 	// This includes io_error: after a failed sync, a restarted server may find the record on its disk.

@@ -87,7 +87,7 @@ func TestGolden(t *testing.T) {
 			batches:           [MaxBatches]storedBatch{{0, 100, 0, 200}, {100, 200, 100, 201}},
 		},
 	}}
-	retention := DefaultRetention{Millis: 604_800_000, Bytes: 1 << 30}
+	retention := DefaultRetention{Millis: 604_800_000, Bytes: 1 << 30, OffsetsMillis: 1000, TransactionalIDMillis: 2000}
 	promoted := checkpointPart{level: StandbyLevel, last: true, nextPartition: 1, defaultRetention: retention,
 		promotions: Promotions{goldenPromotion}, timeline: timeline{}}
 	aborted := New(1, DefaultPolicy)
@@ -95,7 +95,7 @@ func TestGolden(t *testing.T) {
 	for name, body := range map[string][]byte{"changes": changes, "first_part": first.encode(), "last_part": last.encode(),
 		"transactions": goldenTransactions().take(2, 1000), "forget": aborted.EncodeForgetAborts(200), "objects": goldenObjects(), "garbage-collection": encodeGC(150),
 		"bucket": goldenBucketState.appendTo([]byte{controlBucket}), "promoted_part": promoted.encode(), "default-retention": retention.Encode(),
-		"level":  EncodeLevel(2), "id": New(1, DefaultPolicy).producers.encodeID(300), "clock-entry": goldenClockEntry.Encode(), "starts": EncodeStarts([]Start{{7, 200}, {0, 400}, {7, 250}})} {
+		"level": EncodeLevel(2), "id": New(1, DefaultPolicy).producers.encodeID(300), "clock-entry": goldenClockEntry.Encode(), "starts": EncodeStarts([]Start{{7, 200}, {0, 400}, {7, 250}})} {
 		require.True(t, IsControl(body))
 		path := filepath.Join("testdata", "golden", name+".hex")
 		if *update {

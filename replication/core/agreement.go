@@ -34,21 +34,27 @@ func (c *Config) retentionLimits() RetentionLimits {
 	}
 }
 
-// defaults returns the limits that apply to topics without settings of their own.
-func (l RetentionLimits) defaults() catalog.DefaultRetention {
-	return catalog.DefaultRetention{Millis: l.Millis, Bytes: l.Bytes}
+// DefaultRetention returns the limits after which a leader with this configuration deletes data.
+func (c *Config) DefaultRetention() catalog.DefaultRetention {
+	complete := c.withDefaults()
+	limits := complete.retentionLimits()
+	return catalog.DefaultRetention{
+		Millis: limits.Millis, Bytes: limits.Bytes,
+		OffsetsMillis:         uint64(c.OffsetsRetention.Milliseconds()),
+		TransactionalIDMillis: uint64(c.TransactionalIDRetention.Milliseconds()),
+	}
 }
 
 // deleteMoreThan reports whether a node with the limits l would delete records or backups that one with other keeps.
 func (l RetentionLimits) deleteMoreThan(other RetentionLimits) bool {
 	hasBackups := other.BucketKeepMillis != 0
-	return l.defaults().DeletesMoreThan(other.defaults()) ||
+	return catalog.IsLowerLimit(l.Millis, other.Millis) || catalog.IsLowerLimit(l.Bytes, other.Bytes) ||
 		hasBackups && catalog.IsLowerLimit(l.BucketKeepMillis, other.BucketKeepMillis)
 }
 
 // recordDefaultRetention lets a leader that has standbys tell them which default retention the voters have agreed on.
 func (c *Core) recordDefaultRetention() {
-	own := c.cfg.retentionLimits().defaults()
+	own := c.cfg.DefaultRetention()
 	if !c.state.nodeList.hasStandby() || own == c.catalog.DefaultRetention() {
 		return
 	}

@@ -69,6 +69,9 @@ type Config struct {
 	// BackupRetention is how far back this node wants restores from a bucket to go: see [Core.MayPruneBucket].
 	// Negative: it has no bucket.
 	BackupRetention time.Duration
+	// OffsetsRetention and TransactionalIDRetention say how long this node keeps unused offsets and transactional ids
+	// while it leads. The core only compares them between voters and standbys. 0 means forever.
+	OffsetsRetention, TransactionalIDRetention time.Duration
 	// ReservedTopics are the server's internal topics. They still accept records when the disks are too full for other
 	// topics (see [FreeSpace]), and other topics cannot keep them from being compacted.
 	ReservedTopics []string

@@ -345,7 +345,7 @@ func (c *Core) tickLeader() {
 			stuck = p // the snapshot may have been lost
 		}
 		if c.state.nodeList.isStandby(p.Node()) {
-			c.noteProgress(p, pr.Match)
+			c.noteStandbyProgress(p, pr.Match)
 		}
 	})
 	if stuck != 0 {

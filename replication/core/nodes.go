@@ -31,6 +31,14 @@ type Node struct {
 	Standby bool
 }
 
+// String implements [fmt.Stringer].
+func (n Node) String() string {
+	if n.Standby {
+		return fmt.Sprintf("{%d %s standby}", n.ID, n.Address)
+	}
+	return fmt.Sprintf("{%d %s}", n.ID, n.Address)
+}
+
 func compareNodes(a, b Node) int { return cmp.Compare(a.ID, b.ID) }
 
 // nodeList is the list of a cluster's nodes. Its slices are never changed in place.

@@ -49,7 +49,7 @@ func TestInvalidNodes(t *testing.T) {
 	require.ErrorContains(t, one.AddNode(core.Node{}, ""), "between 1 and 65534")
 	require.ErrorContains(t, one.AddNode(core.Node{ID: 4, Address: strings.Repeat("a", 256)}, ""), "at most 255 bytes")
 	require.ErrorContains(t, one.Remove(3, 4), "node 4: it is not in the cluster")
-	require.ErrorContains(t, one.Remove(1, 2, 3), "voters would fall to 0")
+	require.ErrorContains(t, one.Remove(1, 2, 3), "no node that may vote would remain")
 	var err error
 	for id := core.NodeID(4); err == nil && id < 20; id++ {
 		err = one.AddNode(core.Node{ID: id, Address: fmt.Sprintf("%0250d", id)}, "")

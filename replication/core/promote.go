@@ -23,6 +23,8 @@ var (
 	ErrNoStandby = errors.New("this node is not a standby")
 	// ErrIncompleteLog says that the node has only a part of the log, because it is still copying it.
 	ErrIncompleteLog = errors.New("this standby has not finished copying the log")
+	// ErrShorterRetention says that the standby would delete data that its cluster has kept.
+	ErrShorterRetention = errors.New("this standby has a shorter retention than the voters")
 	// ErrLeaderAlive says that the standby's cluster is working.
 	ErrLeaderAlive = errors.New("this standby has just heard from a leader")
 )
@@ -47,8 +49,8 @@ func (e *RecopyError) Error() string {
 		e.CommitIndex)
 }
 
-// completeLog describes a log whose entries are committed up to commitIndex, or returns zero if no cluster can be formed
-// from it. topics is the log's catalog, and cleaned says how far it has been cleaned.
+// completeLog describes a log whose entries are committed up to commitIndex, or returns zero if no cluster can be
+// formed from it. topics is the log's catalog, and cleaned says how far it has been cleaned.
 func completeLog(st *state, cleaned watermark.State, topics *catalog.Reader, commitIndex uint64) CompleteLog {
 	// Records may be missing from the segments because of the entries up to CleanedAsOf and TieredUpTo.
 	requiredIndex := max(st.joinedListIndex, cleaned.CleanedAsOf, cleaned.TieredUpTo)
@@ -63,26 +65,39 @@ func completeLog(st *state, cleaned watermark.State, topics *catalog.Reader, com
 	return CompleteLog{Cluster: st.cluster, CommitIndex: commitIndex, UpToMillis: max(upToMillis, 0)}
 }
 
+// completeUpTo describes this node's log as if it were committed up to commitIndex, or returns zero if it is
+// incomplete.
+func (c *Core) completeUpTo(commitIndex uint64) CompleteLog {
+	if c.forgetsUnpurgedAborts() {
+		return CompleteLog{} // a promotion would commit that entry
+	}
+	return completeLog(&c.state, c.watermarks.Current(), c.catalog.Reader(), commitIndex)
+}
+
 // durablyCompleteLog describes the log as a promotion would find it after a power failure, or returns zero if it could
 // then be incomplete.
 func (c *Core) durablyCompleteLog() CompleteLog {
 	if slices.ContainsFunc(c.tail.pendingWrites, (*Write).Truncates) {
 		return CompleteLog{}
 	}
-	commitIndex := min(c.durableCommit, c.visibleIndex, c.log.DurableIndex())
-	return completeLog(&c.state, c.watermarks.Current(), c.catalog.Reader(), commitIndex)
+	return c.completeUpTo(min(c.durableCommit, c.visibleIndex, c.log.DurableIndex()))
 }
 
-// stopsToKeepLog is called before the node gives up its log. If the node is a standby and the log is complete, it fails
-// the core with a [*RecopyError], and returns true.
-func (c *Core) stopsToKeepLog() bool {
+// logToKeep describes the log if the node is a standby and the log is complete. Otherwise it returns zero.
+func (c *Core) logToKeep() CompleteLog {
 	if planted.Bug("standby discards its log") {
-		return false
+		return CompleteLog{}
 	}
 	if !c.isStandby() {
-		return false
+		return CompleteLog{}
 	}
-	complete := completeLog(&c.state, c.watermarks.Current(), c.catalog.Reader(), c.visibleIndex)
+	return c.completeUpTo(c.visibleIndex)
+}
+
+// stopsToKeepLog is called before the node gives up its log. If that must be kept, it fails the core with a
+// [*RecopyError], and returns true.
+func (c *Core) stopsToKeepLog() bool {
+	complete := c.logToKeep()
 	if complete == (CompleteLog{}) {
 		return false
 	}
@@ -123,7 +138,18 @@ func (c *Core) CheckPromotion(mode catalog.PromotionMode) (CompleteLog, error) {
 	if leaderAlive && !isDrill {
 		return CompleteLog{}, ErrLeaderAlive
 	}
-	return completeLog(&c.state, c.watermarks.Current(), c.catalog.Reader(), c.visibleIndex), nil
+	return c.completeUpTo(c.visibleIndex), nil
+}
+
+// checkRetention returns an error if a standby with the limits own would delete data that the voters keep, according to
+// its catalog.
+func checkRetention(own catalog.DefaultRetention, topics *catalog.Catalog) error {
+	voters := topics.DefaultRetention()
+	if isRecorded := voters != (catalog.DefaultRetention{}); !isRecorded || !own.DeletesMoreThan(voters) {
+		return nil
+	}
+	return fmt.Errorf("%w, so it would delete data if it took over: restart it with %s",
+		ErrShorterRetention, voters.Flags())
 }
 
 // pendingPromotion is the saved state of an unfinished promotion.
@@ -135,10 +161,13 @@ type pendingPromotion struct {
 // Promote turns the log of a standby into the log of a new cluster, whose only member is the same node. The result is
 // like that of [Rebootstrap], but the time does not depend on the size of the log. The log must have just been opened
 // with ManualCommit, and no core may use it. Call [Core.CheckPromotion] before stopping the standby's core.
+// retention is the node's [Config.DefaultRetention].
 //
-// After [ErrNoStandby] and [ErrIncompleteLog], the log's files are unchanged. After any error, the log must be opened
-// again, and passed to [ResumePromotion].
-func Promote(log *storage.Log, mode catalog.PromotionMode, rng *rand.Rand, now time.Time) error {
+// After [ErrNoStandby], [ErrIncompleteLog] and [ErrShorterRetention], the log's files are unchanged. After any error,
+// the log must be opened again, and passed to [ResumePromotion].
+func Promote(
+	log *storage.Log, mode catalog.PromotionMode, retention catalog.DefaultRetention, rng *rand.Rand, now time.Time,
+) error {
 	st, err := decodeState(log.State().Data)
 	if err != nil {
 		return err
@@ -157,6 +186,9 @@ func Promote(log *storage.Log, mode catalog.PromotionMode, rng *rand.Rand, now t
 	}
 	if completeLog(&st, st.watermarks, topics.Reader(), st.commit) == (CompleteLog{}) {
 		return ErrIncompleteLog
+	}
+	if err := checkRetention(retention, topics); err != nil {
+		return err
 	}
 	// After a crash, the promotion continues from lastIndex, so the entries up to there must not be lost.
 	if err := log.Sync(); err != nil {

@@ -40,8 +40,9 @@ func (c *Core) tickForgetAborted() {
 	}
 }
 
-// mustForgetWithout reports whether p is a standby for which the list of aborted transactions cannot wait. Even one that
-// is in sync must not fill the list, for example because its cleaner is stuck, since transactions would be refused.
+// mustForgetWithout reports whether p is a standby for which the list of aborted transactions cannot wait. Even one
+// that is in sync must not fill the list, for example because its cleaner is stuck, since transactions would be
+// refused.
 func (c *Core) mustForgetWithout(p PeerID, match uint64) bool {
 	almostFull := c.catalog.Reader().Transactions().AbortedRanges() >= catalog.MaxAborted/3*2
 	return c.isOverdueStandby(p, match) || almostFull && c.actsAsStandby(p)

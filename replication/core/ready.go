@@ -231,6 +231,10 @@ func (c *Core) appendEntry(w *Write, e *pb.Entry) error {
 	if err != nil {
 		return err
 	}
+	var toKeep CompleteLog
+	if stored.Kind == storage.KindControl {
+		toKeep = c.logToKeep()
+	}
 	if stored.Index <= c.tail.last.Index {
 		end := c.tail.last.Offset
 		if err := c.tail.truncate(stored.Index); err != nil {
@@ -244,7 +248,8 @@ func (c *Core) appendEntry(w *Write, e *pb.Entry) error {
 	if err != nil {
 		return err
 	}
-	if stored.Kind == storage.KindControl && c.forgetsUnpurgedAborts() && c.stopsToKeepLog() {
+	if toKeep != (CompleteLog{}) && c.forgetsUnpurgedAborts() {
+		c.fail(&RecopyError{toKeep})
 		return c.err
 	}
 	if e.GetType() != pb.EntryNormal {

@@ -383,11 +383,11 @@ func (c *Core) shouldStopWaitingFor(id PeerID, match uint64) bool {
 	return c.retention.FreeSpace != SpaceForAll || c.isStuck(id)
 }
 
-// noteProgress restarts a member's timer for isStuck if the member has all entries, or if its log has changed. The last
-// index can also fall, if the member empties its log to copy it anew.
+// noteProgress restarts a member's timer for isStuck if its log has changed. The last index can also fall, if the
+// member empties its log to copy it anew.
 func (c *Core) noteProgress(id PeerID, match uint64) {
 	p := c.membership.peer(id)
-	if at := (progress{match, p.report.LastIndex}); at != p.progress || match >= c.tail.last.Index {
+	if at := (progress{match, p.report.LastIndex}); at != p.progress {
 		p.progress, p.progressTick = at, c.ticks
 	}
 }

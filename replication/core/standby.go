@@ -129,6 +129,15 @@ func (c *Core) ageOfEntry(index uint64) time.Duration {
 	return time.Duration(min(now-appendedBy, math.MaxInt64/int64(time.Millisecond))) * time.Millisecond
 }
 
+// noteStandbyProgress is like noteProgress. It is called at each tick, so it must also restart the timer of a standby
+// that has all entries.
+func (c *Core) noteStandbyProgress(p PeerID, match uint64) {
+	c.noteProgress(p, match)
+	if match >= c.tail.last.Index {
+		c.membership.peer(p).progressTick = c.ticks
+	}
+}
+
 // isOverdueStandby reports whether p is a standby for which cleaning must no longer wait. Unlike a voter, a standby can
 // be overdue although it makes progress, because its link may be slower than the appends.
 func (c *Core) isOverdueStandby(p PeerID, match uint64) bool {

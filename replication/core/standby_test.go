@@ -74,7 +74,9 @@ func (n *testNode) withLog(use func(*storage.Log) error) error {
 
 // promote promotes a stopped node.
 func (n *testNode) promote(mode catalog.PromotionMode) error {
-	return n.withLog(func(log *storage.Log) error { return core.Promote(log, mode, rand.New(rand.NewPCG(1, 2)), n.now) })
+	return n.withLog(func(log *storage.Log) error {
+		return core.Promote(log, mode, catalog.DefaultRetention{}, rand.New(rand.NewPCG(1, 2)), n.now)
+	})
 }
 
 func TestStandbyNeverVotes(t *testing.T) {
@@ -159,6 +161,40 @@ func TestNewStandbyCannotBePromoted(t *testing.T) {
 	require.ErrorIs(t, n.promote(catalog.Takeover), core.ErrIncompleteLog)
 	h.nodes[1].crash()
 	require.ErrorIs(t, h.nodes[1].promote(catalog.Takeover), core.ErrNoStandby)
+}
+
+// forgetAborts makes the leader append an entry that drops the aborted transactions up to entry 5 from the catalog.
+func (h *history) forgetAborts() { h.led.core.Append(core.NewControl([]byte{0x16, 5})) }
+
+func TestStandbyStopsBeforeItForgetsAborts(t *testing.T) {
+	h := startSites(t, 1)
+	h.forgetAborts()
+	h.settle()
+	require.Contains(t, h.out.String(), "4: failed: this standby is too far behind")
+	require.NoError(t, h.away.promote(catalog.Takeover))
+}
+
+// A new standby stores such an entry together with its first ones, and does not learn that it is committed. If it then
+// called its log complete, it would delete the one that it has kept.
+func TestUncommittedEntryCanMakeLogIncomplete(t *testing.T) {
+	h := startSites(t, 0)
+	n := h.bootNext()
+	n.starve()
+	require.NoError(t, h.addStandby(n))
+	h.tick(nil, 20)
+	h.nodes[1].crash()
+	h.nodes[2].crash()
+	h.forgetAborts()
+	h.settle()
+	h.intercept = nil
+	h.tick(nil, 5)
+	require.Equal(t, h.led.log.LastPosition(), n.log.LastPosition())
+	complete, err := n.core.CheckPromotion(catalog.Drill)
+	require.NoError(t, err)
+	require.Zero(t, complete)
+	require.Zero(t, n.core.Status().Complete)
+	n.crash()
+	require.ErrorIs(t, n.promote(catalog.Takeover), core.ErrIncompleteLog)
 }
 
 // A standby adopts a list of nodes before it has saved that the entry is committed.

@@ -77,9 +77,9 @@ type Status struct {
 	Promotable bool
 	// LastTerm is the term of the last entry.
 	LastTerm uint64
-	// ShorterRetention reports that this node is a standby whose default retention would delete records that the
-	// voters keep.
-	ShorterRetention bool
+	// ShorterRetention wraps [ErrShorterRetention] if this node is a standby whose flags would delete data that the
+	// voters keep. Otherwise it is nil.
+	ShorterRetention error
 }
 
 // Replica describes a node as the leader sees it.
@@ -184,8 +184,8 @@ func (c *Core) Status() Status {
 	s.Complete = c.durablyCompleteLog()
 	s.LastTerm = c.tail.last.Term
 	s.Promotable = c.state.mayBePromoted()
-	if s.Promotable && c.catalog.Reader().FullyLoaded() {
-		s.ShorterRetention = c.cfg.retentionLimits().defaults().DeletesMoreThan(c.catalog.DefaultRetention())
+	if s.Promotable && c.visibleIndex > c.state.joinedListIndex { // an unfinished copy has outdated limits, or none
+		s.ShorterRetention = checkRetention(c.cfg.DefaultRetention(), c.catalog)
 	}
 	s.Refusal = c.RefusalOfRecords()
 	if c.leads() && c.otherIsFixedLeader() {

@@ -10,8 +10,8 @@ import (
 	"github.com/zue-log/zue/storage/vfs"
 )
 
-// A standby that must copy the log again keeps its old one in [OldDir] until the copy is complete, because it may be the
-// only one outside the first site. See "Copying the log again" in docs/internals/standby.md.
+// A standby that must copy the log again keeps its old one in [OldDir] until the copy is complete, because it may be
+// the only one outside the first site. See "Copying the log again" in docs/internals/standby.md.
 
 const (
 	// keptFormat is the name of such a directory. It describes the log, so that nobody has to open it.

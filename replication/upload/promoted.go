@@ -3,9 +3,11 @@ package upload
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"slices"
+	"strings"
 
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
@@ -19,14 +21,16 @@ import (
 
 // ReplacedError says that the bucket has the mark of a promoted standby, which has replaced this cluster. It wraps
 // [ErrConflict].
-type ReplacedError struct{ catalog.Promotion }
+type ReplacedError struct {
+	catalog.Promotion
+	Mark string // the location of the mark
+}
 
 // Error implements error.
 func (e *ReplacedError) Error() string {
 	return fmt.Sprintf("%v: a standby was promoted to cluster %016x, and has replaced this cluster; "+
-		"uploads and deletions are paused; if that was a mistake, stop the other cluster, "+
-		"and delete the object %s in this cluster's backup",
-		ErrConflict, e.Cluster, repository.MarkKey(repository.Cluster(e.Former)))
+		"uploads and deletions are paused; if that was a mistake, stop the other cluster, and delete the object %s",
+		ErrConflict, e.Cluster, e.Mark)
 }
 
 // Unwrap returns [ErrConflict].
@@ -52,22 +56,18 @@ func (c Config) For(topics *catalog.Reader) Config {
 	if core.IsPromoted(cluster) {
 		configured = c.Buckets()
 	}
-	c.Bucket = RepositoryOf(c.Bucket, cluster)
-	c.FormerBuckets = nil
+	c.Bucket, c.FormerBuckets = RepositoryOf(c.Bucket, cluster), nil
 	for _, b := range configured {
 		for _, p := range slices.Backward(promotions) {
-			c.addFormerBucket(RepositoryOf(b, p.Cluster))
+			c.FormerBuckets = append(c.FormerBuckets, RepositoryOf(b, p.Cluster))
 		}
-		c.addFormerBucket(b)
-	}
-	return c
-}
-
-// addFormerBucket adds b to the former buckets, unless it is the current one.
-func (c *Config) addFormerBucket(b bucket.Bucket) {
-	if b.String() != c.Bucket.String() {
 		c.FormerBuckets = append(c.FormerBuckets, b)
 	}
+	if core.IsPromoted(cluster) {
+		isOwnFolder := func(b bucket.Bucket) bool { return b.String() == c.Bucket.String() }
+		c.FormerBuckets = slices.DeleteFunc(c.FormerBuckets, isOwnFolder)
+	}
+	return c
 }
 
 // buckets returns the configuration with the buckets that the node's cluster uses.
@@ -78,16 +78,18 @@ func (u *Uploader) bucket() bucket.Bucket {
 	return RepositoryOf(u.opts.Bucket, u.opts.Node.Catalog().Cluster())
 }
 
-// CheckNotReplaced returns a [*ReplacedError] if the configured bucket b has the mark of a standby that has replaced the
-// cluster. Other errors are those of the bucket.
+// CheckNotReplaced returns a [*ReplacedError] if the configured bucket b has the mark of a standby that has replaced
+// the cluster. Other errors are those of the bucket.
 func CheckNotReplaced(ctx context.Context, b bucket.Bucket, cluster uint64) error {
-	description, err := repository.ReadMark(ctx, RepositoryOf(b, cluster), repository.Cluster(cluster))
+	b = RepositoryOf(b, cluster)
+	description, err := repository.ReadMark(ctx, b, repository.Cluster(cluster))
 	if description == nil || err != nil {
 		return err
 	}
-	var replaced ReplacedError
+	key := repository.MarkKey(repository.Cluster(cluster))
+	replaced := ReplacedError{Mark: strings.TrimSuffix(b.String(), "/") + "/" + key}
 	if json.Unmarshal(description, &replaced.Promotion) != nil || replaced.Former != cluster {
-		return fmt.Errorf("%w: %s", repository.ErrDamaged, repository.MarkKey(repository.Cluster(cluster)))
+		return fmt.Errorf("%w: %s", repository.ErrDamaged, replaced.Mark)
 	}
 	return &replaced
 }
@@ -98,10 +100,36 @@ func (u *Uploader) checkNotReplaced(ctx context.Context, cluster repository.Clus
 		return nil
 	}
 	err := CheckNotReplaced(ctx, u.opts.Bucket, uint64(cluster))
+	if err == nil {
+		err = u.checkNoRivalPromotion(ctx)
+	}
 	if replaced, ok := err.(*ReplacedError); ok && u.opts.Replaced != nil {
 		u.opts.Replaced(replaced.Promotion)
 	}
 	return err
+}
+
+// checkNoRivalPromotion returns a [*ReplacedError] if a takeover has formed this cluster, but the mark names another
+// standby of the same former cluster. If two were promoted, the one in the mark continues.
+func (u *Uploader) checkNoRivalPromotion(ctx context.Context) error {
+	own, wasPromoted := u.opts.Node.Catalog().Promotion()
+	if !wasPromoted || own.Mode != catalog.Takeover {
+		return nil
+	}
+	err := CheckNotReplaced(ctx, u.opts.Bucket, own.Former)
+	rival, isMarked := err.(*ReplacedError)
+	switch {
+	case errors.Is(err, repository.ErrDamaged), isMarked && rival.Cluster == own.Cluster:
+		return nil
+	case !isMarked:
+		return err
+	}
+	// For this cluster, the histories part where the shorter of the two standbys' logs ended.
+	rival.Former, rival.CommitIndex = own.Cluster, min(rival.CommitIndex, own.CommitIndex)
+	if own.End.Index < rival.End.Index {
+		rival.End = own.End
+	}
+	return rival
 }
 
 // markReplacedCluster writes the mark into the repository of the cluster that this one has replaced, if any. It must

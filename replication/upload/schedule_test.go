@@ -35,7 +35,7 @@ func TestIdleNodesCheckOnceAMinute(t *testing.T) {
 	f := leader.newFollower()
 	requests = f.bucket.watch("", nil)
 	f.runInSteps(3*time.Minute, time.Second)
-	require.Equal(t, seconds(1, 61, 121), requests)
+	require.Equal(t, seconds(1, 1, 61, 61, 121, 121), requests, "one request for the mark, and one for the claim")
 
 	requests = f.bucket.watch("", errDown)
 	f.restart()

@@ -692,8 +692,8 @@ func (n *node) wipe() {
 	// Use the occasion to check what happens if an operator starts the emptied node as a single server.
 	n.startByMistake()
 	n.disk = vfs.NewMem()
-	// A node that began as the only voter must now wait to be added, or it would bootstrap a second cluster. So must the
-	// initial voters after a switch of sites, because they can then all lose their disks.
+	// A node that began as the only voter must now wait to be added, or it would bootstrap a second cluster. So must
+	// the initial voters after a switch of sites, because they can then all lose their disks.
 	n.waitsToJoin = n.waitsToJoin || n.plan.initialVoters == 1 || n.stats.Switches > 0
 	n.diskLost()
 	n.standbyDisk = standbyDisk{}

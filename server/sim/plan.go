@@ -14,7 +14,6 @@ import (
 type plan struct {
 	nodes, quorum, clients int
 	initialVoters          int           // the other nodes are added later
-	standbys               int           // the nodes with the highest ids form a second site
 	fixedLeader            bool          // only the preferred node leads
 	steady                 bool          // there are no faults: see removeFaults
 	startWithin            time.Duration // all nodes boot for the first time within this period
@@ -23,6 +22,7 @@ type plan struct {
 	faults
 	slowness
 	recordPlan
+	sitePlan
 	bucket bucketPlan // used only with workloads.backup
 
 	networkDelay  time.Duration // maximum delay of most messages
@@ -30,6 +30,11 @@ type plan struct {
 	driftPercent  int           // maximum deviation of the nodes' clocks, in per cent
 	sharedEntries bool          // nodes are so busy that many appends share an entry
 
+	nodeSettings
+}
+
+// nodeSettings are the flags that all nodes of a run have.
+type nodeSettings struct {
 	awayTicks       int // ticks for which the other nodes keep the entries that an absent node needs
 	recentBytes     int // bytes of the newest entries that a node keeps in memory
 	checkpointBytes int // bytes appended between two checkpoints of the topic metadata
@@ -85,8 +90,6 @@ type faults struct {
 	replaced    time.Duration // a machine is replaced with an empty one, at another address
 	wrongClocks time.Duration // steps of the clocks of less than a majority, by up to years
 	blackouts   time.Duration // all nodes lose power at once
-	switches    time.Duration // the voters move to the other site; only in runs with standbys
-	cutStandbys time.Duration // a standby is cut off or starved, often for longer than the cluster waits
 	freezes     time.Duration // the leader is paused and gets no messages; only in runs with groups
 
 	// disasterAt is the time at which the cluster is destroyed, and rebuilt from one node's log or the backup, or by
@@ -145,6 +148,7 @@ func (w *world) drawPlan() plan {
 func (p *plan) removeFaults() {
 	p.steady = true
 	p.faults = faults{}
+	p.switches, p.cutStandbys = 0, 0
 	p.upgrades = false
 	p.bucket.killOneIn = 0
 	p.bucket.mistakePlan = mistakePlan{}
@@ -156,19 +160,21 @@ func (w *world) drawCluster() plan {
 	r := w.random("plan of the cluster")
 	// pick chooses one of its arguments, so a repeated value is more likely.
 	p := plan{
-		nodes:            cmp.Or(w.opts.Nodes, pick(r, 1, 2, 3, 3, 3, 3, 4, 5, 5, 7)),
-		clients:          1 + r.IntN(6),
-		fixedLeader:      r.IntN(8) == 0,
-		startWithin:      time.Duration(r.IntN(3000)) * time.Millisecond,
-		networkDelay:     time.Duration(1+r.IntN(50)) * time.Millisecond,
-		writeTime:        time.Duration(1+r.IntN(40)) * time.Millisecond,
-		recordPlan:       recordPlan{large: pick(r, 2, 5, 20)},
-		driftPercent:     r.IntN(20),
-		sharedEntries:    r.IntN(3) == 0,
-		awayTicks:        pick(r, 30, 100, 1000),
-		recentBytes:      pick(r, 1, 1, 300, 3000, 0),
-		checkpointBytes:  pick(r, 500, 5000, 50_000),
-		maxCleaningDelay: pick(r, 0, 0, minCleaningDelay, 3*minCleaningDelay),
+		nodes:         cmp.Or(w.opts.Nodes, pick(r, 1, 2, 3, 3, 3, 3, 4, 5, 5, 7)),
+		clients:       1 + r.IntN(6),
+		fixedLeader:   r.IntN(8) == 0,
+		startWithin:   time.Duration(r.IntN(3000)) * time.Millisecond,
+		networkDelay:  time.Duration(1+r.IntN(50)) * time.Millisecond,
+		writeTime:     time.Duration(1+r.IntN(40)) * time.Millisecond,
+		recordPlan:    recordPlan{large: pick(r, 2, 5, 20)},
+		driftPercent:  r.IntN(20),
+		sharedEntries: r.IntN(3) == 0,
+		nodeSettings: nodeSettings{
+			awayTicks:        pick(r, 30, 100, 1000),
+			recentBytes:      pick(r, 1, 1, 300, 3000, 0),
+			checkpointBytes:  pick(r, 500, 5000, 50_000),
+			maxCleaningDelay: pick(r, 0, 0, minCleaningDelay, 3*minCleaningDelay),
+		},
 	}
 	p.codec = pick(w.random("plan of the codec"), batch.CodecNone, batch.CodecNone, batch.CodecNone, batch.CodecLZ4)
 	p.quorum = p.nodes/2 + 1

@@ -120,29 +120,27 @@ var profiles = map[string]func(*plan){
 	// The nodes of a second site fall behind and copy the log again, until the first site is lost.
 	"standbys": func(p *plan) {
 		p.focus(3, workloads{transactions: p.transactions}, faults{
-			cutStandbys: 4 * time.Second,
-			crashes:     10 * time.Second,
-			disasterAt:  22 * time.Second,
+			crashes:    10 * time.Second,
+			disasterAt: 22 * time.Second,
 		})
 		p.setStandbys(2)
+		p.cutStandbys = 4 * time.Second
 		p.awayTicks, p.maxCleaningDelay = shortAwayTicks, minCleaningDelay
 	},
 	// The voters move back and forth between two sites, while leaders fail and the format level is raised.
 	"switches": func(p *plan) {
 		p.focus(6, workloads{upgrades: p.upgrades}, faults{
-			switches:   3 * time.Second,
 			kills:      5 * time.Second,
 			partitions: 10 * time.Second,
 		})
 		p.setStandbys(3)
+		p.switches = 3 * time.Second
 	},
 	// A cluster with a backup and tiered records loses its first site, which then returns.
 	"lost-site": func(p *plan) {
-		p.focus(4, workloads{backup: true, tiering: true}, faults{
-			cutStandbys: 10 * time.Second,
-			disasterAt:  15 * time.Second,
-		})
+		p.focus(4, workloads{backup: true, tiering: true}, faults{disasterAt: 15 * time.Second})
 		p.setStandbys(1)
+		p.cutStandbys = 10 * time.Second
 		p.bucket.removeFaults()
 	},
 
@@ -188,7 +186,7 @@ var failovers = faults{freezes: 8 * time.Second, partitions: 8 * time.Second, tr
 // focus overrides a run's random configuration, so that it has only the given number of nodes, workloads and faults.
 // The hardware is fast, the quorum is a majority, and all nodes are voters from the start.
 func (p *plan) focus(nodes int, w workloads, f faults) {
-	p.nodes, p.initialVoters, p.standbys = nodes, nodes, 0
+	p.nodes, p.initialVoters, p.sitePlan = nodes, nodes, sitePlan{}
 	p.quorum, p.fixedLeader = 0, false
 	p.workloads, p.faults = w, f
 	p.slowness = slowness{}

@@ -97,7 +97,8 @@ func (n *node) tryPromotion(former uint64, mode catalog.PromotionMode) (p catalo
 			return p, err
 		}
 	}
-	if err := withLog(func(log *storage.Log) error { return core.Promote(log, mode, rng, now) }); err != nil {
+	promote := func(log *storage.Log) error { return core.Promote(log, mode, catalog.DefaultRetention{}, rng, now) }
+	if err := withLog(promote); err != nil {
 		return p, err
 	}
 	return p, withLog(inspectLog)

@@ -24,6 +24,13 @@ import (
 //
 // promotion.go has the loss of a site, and oldsite.go its return.
 
+// sitePlan describes a run's second site. A mean time of 0 means never.
+type sitePlan struct {
+	standbys    int           // the number of its nodes, which have the highest ids
+	switches    time.Duration // mean time between two moves of the voters to the other site
+	cutStandbys time.Duration // mean time between two failures of a standby's link
+}
+
 // siteRole is what the simulated operator wants a node to be, and what the checks remember about it as a standby.
 type siteRole struct {
 	standby bool // it is added as a standby

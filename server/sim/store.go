@@ -215,4 +215,4 @@ func (r remote) Delete(ctx context.Context, keys []string) error {
 	})
 }
 
-func (r remote) String() string { return "the cluster's bucket" }
+func (r remote) String() string { return r.prefix.objects.String() }

@@ -148,8 +148,6 @@ func (v nodeView) Get(ctx context.Context, key string, offset, length int64) (io
 	return v.store.Get(ctx, key, offset, length)
 }
 
-func (nodeView) String() string { return "the cluster's bucket" }
-
 // isTolerable reports whether err is an acceptable failure of a read of tiered records: the bucket is down, the node
 // lags and has asked for a deleted object, or its metadata is still incomplete.
 func (n *node) isTolerable(err error) bool {

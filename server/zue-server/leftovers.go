@@ -150,8 +150,8 @@ var changeNames = map[catalog.Op]string{
 var internalTopicAdvice = map[string]string{
 	wire.UsersTopic: "users, passwords, tokens or permissions were changed. " +
 		"Whatever was revoked is valid again in the new cluster, so repeat these changes there",
-	wire.SchemasTopic: "schemas were changed. The new cluster can give their ids to other schemas, " +
-		"so check the ids in the records before you append them",
+	wire.SchemasTopic: "schemas were changed. The new cluster does not know their ids, " +
+		"so import them there before you append records that use them",
 	wire.OffsetsTopic:     "the offsets and states of groups and transactions. Consumers may get some records again",
 	wire.AuditTopic:       "the audit log of changes",
 	wire.AccessAuditTopic: "the audit log of authentications and refusals",

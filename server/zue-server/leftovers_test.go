@@ -62,7 +62,7 @@ func (s *sites) promote() (promoted running) {
 	s.stop()
 	log, err := storage.Open(s.standbyDir, storage.Options{ManualCommit: true})
 	require.NoError(t, err)
-	err = core.Promote(log, catalog.Takeover, rand.New(rand.NewPCG(1, 2)), time.Now())
+	err = core.Promote(log, catalog.Takeover, catalog.DefaultRetention{}, rand.New(rand.NewPCG(1, 2)), time.Now())
 	require.NoError(t, errors.Join(err, log.Close()))
 	promoted = startIn(t, s.standbyDir, s.bucketDir)
 	promoted.upload("after the promotion")

@@ -114,7 +114,7 @@ func TestLogOfNodeThatWasCatchingUp(t *testing.T) {
 	log, err := storage.Open(dir, storage.Options{ManualCommit: true})
 	require.NoError(t, err)
 	state := log.State()
-	state.Data[len(state.Data)-3] = 100 // the field "cleaned as of" in replication/FORMAT.md
+	state.Data[len(state.Data)-4] = 100 // the field "cleaned as of" in replication/FORMAT.md
 	require.NoError(t, errors.Join(log.SetState(state), log.Close()))
 
 	require.Contains(t, fails(t, "restore", dir, t.TempDir()), "still catching up")

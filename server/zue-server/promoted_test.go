@@ -134,7 +134,7 @@ func TestRecoverStandby(t *testing.T) {
 	interrupted := copyOf(t, s.standbyDir)
 	log, err := storage.Open(interrupted, storage.Options{ManualCommit: true, FS: noNewSegments{}})
 	require.NoError(t, err)
-	err = core.Promote(log, catalog.Takeover, rand.New(rand.NewPCG(1, 2)), time.Now())
+	err = core.Promote(log, catalog.Takeover, catalog.DefaultRetention{}, rand.New(rand.NewPCG(1, 2)), time.Now())
 	require.ErrorIs(t, errors.Join(err, log.Close()), fs.ErrPermission)
 	require.Contains(t, fails(t, "recover", interrupted, "--yes"), "which finishes it")
 

@@ -10,6 +10,7 @@ import (
 
 	"github.com/zue-log/zue/internal/location"
 	"github.com/zue-log/zue/internal/units"
+	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/replication/rebuild"
 	"github.com/zue-log/zue/storage/bucket"
 	"github.com/zue-log/zue/storage/repository"
@@ -38,9 +39,13 @@ func (r *rebuilder) printTiered(src *rebuild.Source) {
 		return
 	}
 	r.result.Tiered = &tieredReport{Objects: objects, Bytes: bytes, Bucket: bucketURL(r.bucket), Absent: len(absent)}
+	where := cmp.Or(r.bucket, "the bucket of its cluster")
+	if core.IsPromoted(src.Cluster) {
+		where = fmt.Sprintf("the folder cluster-%016x of %s", src.Cluster, where)
+	}
 	fmt.Fprintf(r.out,
 		"Its tiered records are only in %s: %s in %s. No data directory or backup of zue-client has them.\n",
-		cmp.Or(r.bucket, "the bucket of its cluster"), units.Size(bytes), units.Count(objects, "object"))
+		where, units.Size(bytes), units.Count(objects, "object"))
 	for _, err := range absent[:min(len(absent), maxNamedObjects)] {
 		r.warn(err.Error())
 	}

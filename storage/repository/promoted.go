@@ -8,8 +8,8 @@ import (
 	"github.com/zue-log/zue/storage/bucket"
 )
 
-// A cluster that is formed by promoting a standby keeps its backup in a folder of the old cluster's bucket, and leaves a
-// mark in the old cluster's repository. See docs/internals/standby.md.
+// A cluster that is formed by promoting a standby keeps its backup in a folder of the old cluster's bucket, and leaves
+// a mark in the old cluster's repository. See docs/internals/standby.md.
 
 // maxMarkBytes limits the size of a mark.
 const maxMarkBytes = 4 << 10

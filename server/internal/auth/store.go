@@ -44,7 +44,8 @@ const (
 
 var (
 	errUsersUnknown = errcode.New(errcode.Overloaded,
-		"this node has not caught up with its cluster, so it cannot check permissions: retry, or try another node")
+		"this node has not caught up with its cluster, so it cannot check permissions: retry, or try another node; "+
+			"if the other nodes are lost, use a key (--key-file)")
 	errUnreadable = errcode.New(errcode.Overloaded,
 		"this node cannot read its users: try another node, or authenticate with a key")
 	errNoSecret = errcode.New(errcode.InvalidUser,

@@ -19,6 +19,9 @@ type Requester struct {
 	Address string // host:port
 }
 
+// Anonymous is the Requester.User of a client that has not authenticated.
+const Anonymous = "@anonymous"
+
 // Requester returns the user and the address of the client, for the audit log. For a forwarded request, these belong to
 // the original client. The server's own work appears as the user "@server".
 func (c *Caller) Requester() Requester {
@@ -28,7 +31,7 @@ func (c *Caller) Requester() Requester {
 	if c.id == nil || c.Meter.Client == nil {
 		return Requester{User: "@server"}
 	}
-	return Requester{cmp.Or(c.id.Name, "@anonymous"), c.Meter.Client.String()}
+	return Requester{cmp.Or(c.id.Name, Anonymous), c.Meter.Client.String()}
 }
 
 // LogChange writes an audit line for an administrative change that has just finished with err. It logs changes that

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/zue-log/zue/net/transport"
 	"github.com/zue-log/zue/net/wire"
@@ -50,8 +51,8 @@ func (c *Cluster) Replaced(p catalog.Promotion) {
 	}
 }
 
-// RefuseReplaced is like [Cluster.Replaced] for a node that has not started yet. It returns the reason why the node must
-// not start, or nil.
+// RefuseReplaced is like [Cluster.Replaced] for a node that has not started yet. It returns the reason why the node
+// must not start, or nil.
 func RefuseReplaced(dir string, self core.NodeID, p catalog.Promotion) error {
 	if ReadSeen(dir).ignores(p) {
 		return nil
@@ -91,4 +92,15 @@ func (c *Cluster) ReachesMajority(st *core.Status) bool {
 		return len(slices.DeleteFunc(slices.Clone(voters), isDown)) > len(voters)/2
 	}
 	return majorityOf(st.Voters) && (len(st.Outgoing) == 0 || majorityOf(st.Outgoing))
+}
+
+// LastRefusal returns when and why a handshake with a node was last refused, or zeros if that has not happened since
+// the last connection.
+func (c *Cluster) LastRefusal(id core.NodeID) (at time.Time, reason string) {
+	for _, l := range c.peers.Links() {
+		if l.Node == uint16(id) {
+			return l.Urgent.RefusedAt, l.Urgent.Refusal
+		}
+	}
+	return time.Time{}, ""
 }

@@ -31,7 +31,8 @@ type Refusal struct {
 	// DivergedAt is set for a third cause: Witness has become the leader without entries that this log has committed.
 	// It is the global offset at which this node noticed the difference.
 	DivergedAt *uint64 `json:"diverged_at,omitempty"`
-	// Promotion is set for a fourth cause: a promoted standby has replaced the cluster of this log. There is no Witness.
+	// Promotion is set for a fourth cause: a promoted standby has replaced the cluster of this log. There is no
+	// Witness.
 	Promotion *catalog.Promotion `json:"promotion,omitempty"`
 }
 

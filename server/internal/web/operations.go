@@ -120,6 +120,9 @@ func (r route) prepare(x *session, fields map[string]json.RawMessage) error {
 	if err := x.checkWritable(); err != nil {
 		return err
 	}
+	if r.AboutNode {
+		return nil // a standby is promoted because it has no leader
+	}
 	// Reach the leader first. A node that is cut off then fails here, where it is certain that nothing was applied.
 	return x.caller.AwaitCurrent()
 }

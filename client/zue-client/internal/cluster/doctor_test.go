@@ -54,7 +54,7 @@ func TestExamine(t *testing.T) {
 			"--retention-age differs: 1s on node 3; not set on node 1, 2: use the same value on all nodes"},
 		{
 			func(poll *statusPoll) { poll.Nodes[0].Status.Erasure.OldDirectories = []string{"/d/old/superseded-1"} }, false,
-			`node 1: /d/old/superseded-1 may have the only copy of acknowledged records: read them with "zue-server restore" before you delete it`,
+			`node 1: /d/old/superseded-1 may have the only copy of acknowledged records: before you delete it, read them with "zue-server restore", or after a promotion with "zue-server leftovers"`,
 		},
 		{func(poll *statusPoll) { poll.Nodes[2].Status.Version = "0.8.9" }, false,
 			"the version differs: 0.8.9 on node 3; 0.9.0 on node 1, 2: install the same release on all nodes"},

@@ -205,8 +205,8 @@ func (a *app) checkNewcomer(ctx context.Context, poll *statusPoll, n newcomer) (
 	st, err := a.statusAt(ctx, n.address, a.Timeout)
 	switch id := poll.anyStatus().Cluster.ID; {
 	case cli.IsCode(err, wire.CodeUnauthenticated): // not wrapped, because the usual hint about passwords would mislead
-		return nil, fmt.Errorf("the server at %s refuses this client (%v): with users, "+
-			"all nodes need the same --cluster-secret-file; if they have it, pass that file in --key-file", n.address, err)
+		return nil, fmt.Errorf("the server at %s refuses this client (%v): pass the cluster secret in --key-file; "+
+			"with users, all nodes need that file as their --cluster-secret-file", n.address, err)
 	case errors.As(err, new(*client.OpError)):
 		return nil, fmt.Errorf("no server responds at %s: start it there with %s; "+
 			"it accepts connections from other machines only with --listen: %w", n.address, start, err)

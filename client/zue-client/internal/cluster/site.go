@@ -13,6 +13,7 @@ import (
 
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/client/zue-client/internal/cli"
+	"github.com/zue-log/zue/internal/health"
 	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/net/api"
@@ -47,8 +48,8 @@ The cluster finishes a switch by itself. If the command is interrupted, run it a
 	}
 }
 
-// switchSite asks the leader to make nodes the voters, and polls until they are. Once a leader has accepted the request,
-// errors no longer end the command: it keeps trying until --timeout passes without progress.
+// switchSite asks the leader to make nodes the voters, and polls until they are. Once a leader has accepted the
+// request, errors no longer end the command: it keeps trying until --timeout passes without progress.
 func (a *app) switchSite(ctx context.Context, s cli.Server, voters []uint16) error {
 	stall := &stallDetector{timeout: a.Timeout}
 	accepted := false
@@ -112,8 +113,8 @@ func (a *app) promoteCommand() *cobra.Command {
 standby in --nodes. Later records are lost, open transactions are aborted, and transactional producers must restart.
 The old nodes stop when they learn of the promotion, and can only return as new nodes.
 
-promote refuses while it can reach a working first site, because "cluster switch" then loses nothing. In a cluster with
-users, pass --key-file: a standby that is cut off cannot know whether a user is still an administrator.
+promote refuses while it can reach a working first site, because "cluster switch" then loses nothing. If the cluster
+has a secret, pass it in --key-file: a standby that is cut off cannot know whether a user is still an administrator.
 
 With --drill, the first site keeps running. The standby leaves it all the same, so add a node just for the drill.`,
 		Example: `  zue-client cluster promote 4 --nodes 10.1.0.4:9000 --key-file cluster.secret
@@ -134,7 +135,7 @@ With --drill, the first site keeps running. The standby leaves it all the same, 
 	cmd.Flags().BoolVar(&writable, "writable", false,
 		"let the drill accept records and Kafka's clients; no real client may have this node's address")
 	cmd.Flags().BoolVar(&force, "force", false,
-		"promote even if another standby or the bucket has newer records, or this node has a shorter retention")
+		"promote although another standby or the bucket may have newer records; with --drill, without the first site")
 	cli.AddYes(cmd, &yes)
 	return cmd
 }
@@ -151,10 +152,11 @@ func (a *app) promote(ctx context.Context, s cli.Server, request api.PromoteRequ
 		return fmt.Errorf("node %d is not in this cluster: name the standby's address in --nodes", request.Node)
 	case node.Err != nil:
 		return errors.New(node.NoResponse())
-	case node.Status.Standby == nil && node.Status.Promotion != nil && node.Status.Promotion.Mode == request.Mode:
+	case node.Status.Role == api.RoleAlone && node.Status.Promotion != nil && node.Status.Promotion.Mode == request.Mode:
 		return a.printPromoted(node.Status) // an earlier run was interrupted
 	case node.Status.Standby == nil:
-		return fmt.Errorf("node %d is not a standby", request.Node)
+		return fmt.Errorf("node %d is not a standby: if it is a voter whose majority is lost for good, "+
+			`stop it, and run "zue-server recover"`, request.Node)
 	}
 	s.Nodes = []string{node.Dialed}
 	if request.Mode == api.ModeTakeover {
@@ -172,6 +174,9 @@ func (a *app) promote(ctx context.Context, s cli.Server, request api.PromoteRequ
 		return err
 	}
 	action := fmt.Sprintf("Promote node %d, without the records %s", request.Node, missingRecords(plan.CompleteUpTo))
+	if request.Mode != api.ModeTakeover {
+		action = fmt.Sprintf("Use node %d for a drill, after which it is no standby any more", request.Node)
+	}
 	if err := a.Confirm(ctx, s, yes, action); err != nil {
 		return err
 	}
@@ -190,10 +195,21 @@ func (poll *statusPoll) againstTakeover(standby *api.Status, force bool) string 
 			"or --drill to rehearse; if the first site is beyond repair, stop its nodes", leader.Cluster.Node)
 	}
 	for _, n := range poll.Nodes {
-		if p, promoted := errors.AsType[*promotedError](n.Err); promoted && p.mode == api.ModeTakeover {
+		if p, promoted := errors.AsType[*health.PromotedError](n.Err); promoted && p.Mode == api.ModeTakeover {
 			return fmt.Sprintf("node %d was promoted already: add this node to its cluster", n.ID)
 		}
-		if n.Status != nil && !force && n.Status.Cluster.ID == standby.Cluster.ID && hasNewerLog(n.Status, standby) {
+		if cli.IsCode(n.Err, wire.CodeUnauthenticated) {
+			return fmt.Sprintf("node %d is running, but refuses this client, so it is unknown whether the cluster "+
+				"still works: pass the cluster secret in --key-file", n.ID)
+		}
+	}
+	for _, n := range poll.Nodes {
+		switch {
+		case force:
+		case n.Status == nil && slices.Contains(standby.Cluster.Standbys, n.ID) && !n.IsDrill():
+			return fmt.Sprintf("standby %d does not respond, so it may have newer records: start it, "+
+				"or make sure that nobody has promoted it, and pass --force", n.ID)
+		case n.Status != nil && n.Status.Cluster.ID == standby.Cluster.ID && hasNewerLog(n.Status, standby):
 			return fmt.Sprintf("node %d has newer records: promote that node, or pass --force", n.ID)
 		}
 	}
@@ -222,8 +238,8 @@ func (a *app) callPromote(ctx context.Context, s cli.Server, request api.Promote
 	return plan, err
 }
 
-// awaitStatus polls the node at an address until done accepts its status, and returns that status. After the timeout, it
-// returns an error, and the last status if there was one.
+// awaitStatus polls the node at an address until done accepts its status, and returns that status. After the timeout,
+// it returns an error, and the last status if there was one.
 func (a *app) awaitStatus(
 	ctx context.Context, address string, timeout time.Duration, done func(*api.Status) bool,
 ) (last *api.Status, err error) {
@@ -297,8 +313,8 @@ func (a *app) printPromoted(st *api.Status) error {
 	if p.Mode == api.ModeTakeover {
 		text.WriteString("next: restart transactional producers, and add nodes, because this is the only copy\n")
 	} else {
-		fmt.Fprintf(&text, "this is a drill: afterwards, stop the node, and run \"zue-client cluster remove %d\" "+
-			"at the first site\n", st.Cluster.Node)
+		fmt.Fprintf(&text, "this is a drill: afterwards, stop the node, and unless it is a copy of another one, "+
+			"run \"zue-client cluster remove %d\" at the first site\n", st.Cluster.Node)
 	}
 	return a.Print(text.String(), struct {
 		Cluster string `json:"cluster"`

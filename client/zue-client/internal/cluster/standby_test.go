@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"fmt"
+	"os"
 	"testing"
 	"time"
 
@@ -9,6 +10,7 @@ import (
 
 	"github.com/zue-log/zue/internal/health"
 	"github.com/zue-log/zue/net/api"
+	"github.com/zue-log/zue/net/wire"
 )
 
 // withStandby returns a status poll of three healthy voters and the standby 4, which is 2 seconds behind.
@@ -148,4 +150,30 @@ func TestExaminePromotion(t *testing.T) {
 	require.Contains(t, fmt.Sprint(poll.Problems()), "is the only node with the log")
 	poll.Leader.Promotion.Mode = api.ModeDrill
 	require.Empty(t, poll.Problems(), "a drill needs no second node")
+}
+
+func TestObjectionsToTakeover(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		node         int // the index of the node that gives no status
+		err          error
+		want         string
+		despiteForce bool
+	}{
+		"lost voter":        {node: 0, err: os.ErrDeadlineExceeded},
+		"voter refuses key": {0, &wire.Error{Code: wire.CodeUnauthenticated}, "pass the cluster secret", true},
+		"silent standby":    {4, os.ErrDeadlineExceeded, "standby 5 does not respond", false},
+		"promoted standby":  {4, &health.PromotedError{Mode: api.ModeTakeover}, "promoted already", true},
+		"drill":             {node: 4, err: &health.PromotedError{Mode: api.ModeDrill}},
+	} {
+		poll := withStandby()
+		own := poll.Nodes[3].Status
+		own.Cluster.Standbys = []uint16{4, 5}
+		poll.Leader = nil
+		poll.Nodes = append(poll.Nodes, health.Node{ID: 5, Status: own})
+		poll.Nodes[c.node].Status, poll.Nodes[c.node].Err = nil, c.err
+		require.Contains(t, poll.againstTakeover(own, false), c.want, name)
+		require.Equal(t, c.want != "", poll.againstTakeover(own, false) != "", name)
+		require.Equal(t, c.despiteForce, poll.againstTakeover(own, true) != "", name)
+	}
 }

@@ -26,14 +26,6 @@ type statusPoll struct{ health.Cluster }
 // errNoCluster means that a server is not a node of a cluster.
 var errNoCluster = errors.New("this server is not part of a cluster")
 
-// promotedError says that a standby no longer belongs to the polled cluster, because it was promoted in this mode.
-type promotedError struct{ mode string }
-
-// Error implements error.
-func (e *promotedError) Error() string {
-	return fmt.Sprintf("it was promoted (%s), and belongs to a new cluster", e.mode)
-}
-
 // pollCluster asks s for its status, and then every other node of its cluster. The second result is the status of s.
 // It is an error if s does not respond, but not if another node does not. If s is a single server, pollCluster returns
 // its status together with errNoCluster.
@@ -58,6 +50,16 @@ func (a *app) pollNodes(ctx context.Context, s cli.Server) (*statusPoll, client.
 	}
 	if asked.Cluster == nil {
 		return nil, asked, fmt.Errorf("%s: %w", asked.Address, errNoCluster)
+	}
+	// A node that waits to be added knows no other node. Its cluster is more likely to be at the other addresses.
+	others := s
+	wasAsked := func(address string) bool { return address == asked.Address }
+	others.Nodes = slices.DeleteFunc(slices.Clone(s.Nodes), wasAsked)
+	isOutsider := asked.Cluster.Leader == 0 && len(asked.Cluster.Nodes) <= 1
+	if isOutsider && len(others.Nodes) > 0 && len(others.Nodes) < len(s.Nodes) {
+		if poll, asked, err := a.pollNodes(ctx, others); err == nil {
+			return poll, asked, nil
+		}
 	}
 	poll := &statusPoll{}
 	poll.Nodes = []health.Node{{ID: asked.Cluster.Node, Address: cmp.Or(asked.Cluster.Address, asked.Address)}}
@@ -110,7 +112,7 @@ func (a *app) fetchStatus(ctx context.Context, n *health.Node, clusterID string)
 	case st.Cluster.Node != n.ID:
 		return fmt.Errorf("%s is node %d", n.Address, st.Cluster.Node)
 	case st.Promotion != nil && st.Promotion.FormerCluster == clusterID:
-		return &promotedError{st.Promotion.Mode}
+		return &health.PromotedError{Mode: st.Promotion.Mode}
 	case st.Role == api.RoleAlone && st.Cluster.ID != clusterID:
 		return fmt.Errorf("%s: %w", n.Address, errNoCluster)
 	}
