@@ -164,7 +164,7 @@ func TestNewStandbyCannotBePromoted(t *testing.T) {
 }
 
 // forgetAborts makes the leader append an entry that drops the aborted transactions up to entry 5 from the catalog.
-func (h *history) forgetAborts() { h.led.core.Append(core.NewControl([]byte{0x16, 5})) }
+func (h *history) forgetAborts() { h.led.core.ProposeControl([]byte{0x16, 5}) }
 
 func TestStandbyStopsBeforeItForgetsAborts(t *testing.T) {
 	h := startSites(t, 1)
