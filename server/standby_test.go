@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/zue-log/zue/client"
@@ -180,6 +182,43 @@ func TestOldSiteStopsWhenItReachesTheNewCluster(t *testing.T) {
 	require.NoError(t, admin.AddNode(t.Context(), api.NewNode{Node: 1, Address: first.addr, Standby: true}))
 	harness.AwaitCount(t, "records", 2, func() uint64 { return first.Status().CommittedOffset })
 	require.Equal(t, "late", first.dial().value(1))
+}
+
+// The standby is missing the second batch of an idempotent producer, and the end of a transaction.
+func TestProducersAfterPromotion(t *testing.T) {
+	t.Parallel()
+	ctx := t.Context()
+	first, standby := startSites(t, func(*MemberOptions) {})
+	p := first.dial()
+	idempotent := p.producer()
+	p.batch(produced(idempotent, 0, 0, "a"))
+	transactor := kafkaClient(t, first.addr, kgo.TransactionalID("open"))
+	require.NoError(t, transactor.BeginTransaction())
+	require.NoError(t, transactor.ProduceSync(ctx, kgo.StringRecord("first half")).FirstErr())
+	id, epoch, err := transactor.ProducerID(ctx)
+	require.NoError(t, err)
+	standby.awaitComplete()
+	standby.stop()
+	p.batch(produced(idempotent, 0, 1, "b"))
+	require.NoError(t, transactor.ProduceSync(ctx, kgo.StringRecord("second half")).FirstErr())
+	first.stop()
+	standby.start()
+	standby.awaitSilence()
+	_, err = standby.promote(client.Options{}, takeover)
+	require.NoError(t, err)
+
+	p = standby.dial()
+	require.True(t, p.batch(produced(idempotent, 0, 0, "a")).Duplicate)
+	p.sendBatch(produced(idempotent, 0, 2, "c"))
+	p.refused(wire.CodeSequenceGap)
+
+	consumer := kafkaClient(t, standby.addr, kgo.ConsumeTopics("orders"), kgo.FetchIsolationLevel(kgo.ReadCommitted()))
+	commit := kmsg.EndTxnRequest{TransactionalID: "open", ProducerID: id, ProducerEpoch: epoch, Commit: true}
+	response, err := commit.RequestWith(ctx, consumer)
+	require.NoError(t, err)
+	require.ErrorIs(t, kerr.ErrorForCode(response.ErrorCode), kerr.ProducerFenced)
+	require.NoError(t, consumer.ProduceSync(ctx, kgo.StringRecord("later")).FirstErr())
+	require.Equal(t, "later", string(consumer.PollRecords(ctx, 1).Records()[0].Value))
 }
 
 // The first site is not lost, but only cut off from the standby.

@@ -42,8 +42,7 @@ type link struct {
 	closed        bool
 	address       string // of the last connection
 	lastError     string
-	refusedAt     time.Time // see ConnStatus
-	refusal       string
+	refused       RefusedHandshake
 	dropped       uint64
 
 	// Used only by the link's goroutine.
@@ -396,11 +395,11 @@ func (l *link) disconnected(err error) {
 	l.mu.Lock()
 	l.lastError = text
 	if l.conn != nil {
-		l.refusedAt, l.refusal = time.Time{}, ""
+		l.refused = RefusedHandshake{}
 	}
 	// A malformed response may come from any program that has got the node's address.
 	if r, ok := errors.AsType[*refusal](err); ok && l.conn == nil && r.code != wire.CodeInvalidMessage {
-		l.refusedAt, l.refusal = time.Now(), text
+		l.refused = RefusedHandshake{time.Now(), text}
 	}
 	l.clear()
 	l.mu.Unlock()
@@ -435,7 +434,7 @@ func (l *link) status() ConnStatus {
 	defer l.mu.Unlock()
 	s := ConnStatus{Connected: l.conn != nil, LastError: l.lastError, QueuedBytes: l.queue.bytes, Dropped: l.dropped}
 	if !s.Connected {
-		s.RefusedAt, s.Refusal = l.refusedAt, l.refusal
+		s.Refused = l.refused
 	}
 	return s
 }

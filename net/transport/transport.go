@@ -223,14 +223,18 @@ type ConnStatus struct {
 	// LastError is why the last attempt to connect or the last connection failed. It stays set after a successful
 	// attempt; empty if nothing has failed.
 	LastError string
-	// RefusedAt is when one of the two nodes last refused the other's handshake, and Refusal the reason. Both are zero
-	// if that has not happened since the last connection.
-	RefusedAt time.Time
-	Refusal   string
+	// Refused is the last refused handshake since the last connection, or zero.
+	Refused RefusedHandshake
 	// QueuedBytes is the size of the frames that wait to be written.
 	QueuedBytes int
 	// Dropped counts the frames that were dropped.
 	Dropped uint64
+}
+
+// RefusedHandshake says when and why one of two nodes has refused the other, after this node had dialed.
+type RefusedHandshake struct {
+	At     time.Time
+	Reason string
 }
 
 // Links returns the status of the links to all other nodes, ordered by node.

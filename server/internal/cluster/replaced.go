@@ -99,7 +99,7 @@ func (c *Cluster) ReachesMajority(st *core.Status) bool {
 func (c *Cluster) LastRefusal(id core.NodeID) (at time.Time, reason string) {
 	for _, l := range c.peers.Links() {
 		if l.Node == uint16(id) {
-			return l.Urgent.RefusedAt, l.Urgent.Refusal
+			return l.Urgent.Refused.At, l.Urgent.Refused.Reason
 		}
 	}
 	return time.Time{}, ""
