@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"slices"
+	"strings"
 	"syscall"
 	"testing"
 
@@ -30,7 +31,11 @@ func newShell(t *testing.T) shell {
 
 func (s shell) command(script string) *exec.Cmd {
 	cmd := exec.Command("sh", "-ec", script)
-	cmd.Dir, cmd.Env = s.dir, slices.Concat(os.Environ(),
+	// Bazel names the programs in these variables, about which the server would print a warning.
+	inherited := slices.DeleteFunc(os.Environ(), func(v string) bool {
+		return strings.HasPrefix(v, "ZUE_CLIENT=") || strings.HasPrefix(v, "ZUE_SERVER=")
+	})
+	cmd.Dir, cmd.Env = s.dir, slices.Concat(inherited,
 		[]string{"PATH=" + s.dir + ":" + os.Getenv("PATH"), "XDG_CONFIG_HOME=" + s.dir}, s.env)
 	return cmd
 }
