@@ -262,7 +262,7 @@ func (c *Core) joinCluster(m *Message) {
 	if c.err != nil {
 		return
 	}
-	c.state.joinedListIndex = c.state.nodeList.index
+	c.state.requiredIndex = c.state.nodeList.index
 	if planted.Bug("vote while blank") {
 		for _, p := range m.InitialVoters {
 			if p.Node() == c.cfg.Self {

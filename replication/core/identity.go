@@ -56,7 +56,7 @@ func (id Identity) Rejoin(rng *rand.Rand) []byte {
 		self:     newPeerID(id.Peer.Node(), rng.Uint64()),
 		nodeList: id.list,
 	}
-	st.joinedListIndex = id.list.index
+	st.requiredIndex = id.list.index
 	return st.encode()
 }
 

@@ -53,7 +53,7 @@ func (e *RecopyError) Error() string {
 // formed from it. topics is the log's catalog, and cleaned says how far it has been cleaned.
 func completeLog(st *state, cleaned watermark.State, topics *catalog.Reader, commitIndex uint64) CompleteLog {
 	// Records may be missing from the segments because of the entries up to CleanedAsOf and TieredUpTo.
-	requiredIndex := max(st.joinedListIndex, cleaned.CleanedAsOf, cleaned.TieredUpTo)
+	requiredIndex := max(st.requiredIndex, cleaned.CleanedAsOf, cleaned.TieredUpTo)
 	if planted.Bug("incomplete log promoted") {
 		requiredIndex = 0
 	}

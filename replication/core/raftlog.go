@@ -192,8 +192,12 @@ func (r *raftLog) Snapshot() (*pb.Snapshot, error) {
 	cleaned := r.watermarks.Current()
 	data = binary.LittleEndian.AppendUint64(data, cleaned.MetLimitVersion)
 	data = binary.LittleEndian.AppendUint64(data, cleaned.TieredUpTo)
+	data = appendIndexedList(data, &r.state.nodeList)
+	if r.state.level >= catalog.StandbyLevel {
+		data = binary.LittleEndian.AppendUint64(data, max(r.applied, cleaned.CleanedAsOf))
+	}
 	return &pb.Snapshot{
-		Data: appendIndexedList(data, &r.state.nodeList),
+		Data: data,
 		Metadata: &pb.SnapshotMetadata{
 			Index: new(start.Index), Term: new(start.Term), ConfState: r.confAt(start.Index),
 		},
@@ -214,6 +218,9 @@ type snapshot struct {
 	// The sender may have dropped the records that entries up to this index have moved to tiered storage.
 	tieredUpTo uint64
 	nodeList   nodeList // the cluster's nodes; empty if the list could not be decoded
+	// The entries up to cleanedAsOf may be the reason why the sender's log begins where it does. It is sent from
+	// catalog.StandbyLevel on.
+	cleanedAsOf uint64
 }
 
 // parseSnapshot decodes a raft snapshot, which has no records, and only says where the sender's raft log begins. The
@@ -238,6 +245,9 @@ func parseSnapshot(from *pb.Snapshot) (s snapshot, err error) {
 	}
 	if !planted.Bug("list lost at snapshot") {
 		s.nodeList = readIndexedList(&r) // the cluster's nodes
+		if s.level >= catalog.StandbyLevel {
+			s.cleanedAsOf = r.Uint64()
+		}
 	}
 	return s, nil
 }

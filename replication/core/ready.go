@@ -211,6 +211,7 @@ func (c *Core) learnSnapshot(s *snapshot) {
 	c.updatePhase(s.conf)
 	c.adoptNodeList(s.nodeList)
 	c.state.level = max(c.state.level, s.level)
+	c.state.requiredIndex = max(c.state.requiredIndex, s.cleanedAsOf)
 	// Always true, except in test builds that inject this bug.
 	if !planted.Bug("tiered not copied") {
 		c.watermarks.InheritTiered(s.tieredUpTo)

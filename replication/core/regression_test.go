@@ -140,3 +140,28 @@ func TestAppendInDoubtCountsTheVotersOfItsTime(t *testing.T) {
 	s.tick(others, 5)
 	require.ErrorIs(t, a.Err, core.ErrQuorumFailed)
 }
+
+// After a restart, a leader does not know how many voters its cluster had before the last change of membership. It must
+// still acknowledge the appends that its own disk finishes only after a transfer of leadership.
+func TestTransferAfterChangeOfMembershipFailsNoAppend(t *testing.T) {
+	h := startSites(t, 1)
+	h.led.crash()
+	h.led.boot()
+	h.tick(nil, 40)
+	if leader := h.leader(); leader != h.led {
+		_, err := leader.core.Transfer(h.led.id)
+		require.NoError(t, err)
+		h.tick(nil, 10)
+	}
+	h.led.held = true
+	h.nodes[2].held = true
+	a := h.led.do(values("slow"))
+	_, err := h.led.core.Transfer(2)
+	require.NoError(t, err)
+	h.settle()
+	h.led.held, h.nodes[2].held = false, false
+	h.tick(nil, 10)
+	require.Equal(t, h.nodes[1], h.leader())
+	require.NoError(t, a.Err)
+	require.GreaterOrEqual(t, a.Copies, 2)
+}

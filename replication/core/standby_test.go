@@ -163,6 +163,34 @@ func TestNewStandbyCannotBePromoted(t *testing.T) {
 	require.ErrorIs(t, h.nodes[1].promote(catalog.Takeover), core.ErrNoStandby)
 }
 
+// The leader may have removed its oldest segments because of its newest entry, for example one that overwrites a key.
+func TestStandbyNeedsTheEntriesThatHaveCausedRemovals(t *testing.T) {
+	h := startSites(t, 0)
+	h.fill(100)
+	n := h.bootNext()
+	n.starve()
+	require.NoError(t, h.addStandby(n))
+	h.fill(10)
+	lastSent := h.led.log.LastPosition().Index
+	h.put(1, "early", []byte("new"))
+	require.NoError(t, h.led.log.TruncatePrefix(h.led.log.Sealed()[0].EndLogPos.Index+1))
+	h.intercept = func(m *core.Message) bool {
+		if m.To == n.id && m.Raft != nil {
+			m.Raft.Entries = slices.DeleteFunc(slices.Clone(m.Raft.Entries),
+				func(e *pb.Entry) bool { return e.GetIndex() > lastSent })
+		}
+		return m.To == n.id && m.Raft.GetType() == pb.MsgApp && len(m.Raft.Entries) == 0
+	}
+	h.tick(nil, 30)
+	require.Equal(t, lastSent, n.core.Status().CommitIndex)
+	require.NotContains(t, n.records(), "early:1")
+	require.Zero(t, n.core.Status().Complete)
+
+	h.intercept = nil
+	h.tick(nil, 30)
+	require.NotZero(t, n.core.Status().Complete)
+}
+
 // forgetAborts makes the leader append an entry that drops the aborted transactions up to entry 5 from the catalog.
 func (h *history) forgetAborts() { h.led.core.ProposeControl([]byte{0x16, 5}) }
 

@@ -183,7 +183,7 @@ func (c *Core) resetLog() {
 	c.watermarks.Rejoin()
 	c.state.confs = nil
 	c.state.commit, c.state.applied = 0, 0
-	c.state.joinedListIndex = c.state.nodeList.index
+	c.state.requiredIndex = c.state.nodeList.index
 	c.visibleIndex, c.appliedIndex = 0, 0
 	c.resetCatalog(storage.Position{})
 	// Empty the log on disk and save the state with commit index 0. Start raft when that write is done.

@@ -58,9 +58,10 @@ type state struct {
 	// has rebooted since.
 	bootID        string
 	cleanShutdown bool
-	// joinedListIndex is the index of the list of nodes that the node knew when it last began with an empty log. Its
-	// copy of the log is unfinished at least until it has that entry. It is saved from catalog.StandbyLevel on.
-	joinedListIndex uint64
+	// requiredIndex is an entry without which the node's copy of the log is unfinished: the list of nodes that it knew
+	// when it began with an empty log, or the last entry that the sender of a snapshot had applied. It is saved from
+	// catalog.StandbyLevel on.
+	requiredIndex uint64
 	// promotion is set only in phasePromoting.
 	promotion pendingPromotion
 }
@@ -137,7 +138,7 @@ func (s *state) encode() []byte {
 	b = appendWithLength(b, []byte(s.bootID))
 	b = field.AppendBool(b, s.cleanShutdown)
 	if s.level >= catalog.StandbyLevel {
-		b = binary.AppendUvarint(b, s.joinedListIndex)
+		b = binary.AppendUvarint(b, s.requiredIndex)
 	}
 	if s.phase == phasePromoting {
 		b = field.AppendUvarints(b, uint64(s.promotion.mode), s.promotion.lastIndex)
@@ -198,7 +199,7 @@ func decodeAnyState(b []byte) (s state, err error) {
 	s.bootID = string(d.Bytes(d.UvarintUpTo(maxBootID)))
 	s.cleanShutdown = d.Bool()
 	if s.level >= catalog.StandbyLevel {
-		s.joinedListIndex = d.Uvarint()
+		s.requiredIndex = d.Uvarint()
 	}
 	if s.phase == phasePromoting {
 		s.promotion.mode = catalog.PromotionMode(d.UvarintUpTo(uint64(catalog.WritableDrill)))

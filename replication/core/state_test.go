@@ -52,7 +52,7 @@ func someState() state {
 // promotingState returns a state with all fields of format level 2.
 func promotingState() state {
 	s := someState()
-	s.level, s.phase, s.joinedListIndex = catalog.StandbyLevel, phasePromoting, 240
+	s.level, s.phase, s.requiredIndex = catalog.StandbyLevel, phasePromoting, 240
 	s.nodeList.nodes[1].Standby = true
 	s.promotion = pendingPromotion{mode: catalog.Drill, lastIndex: 310}
 	return s

@@ -184,7 +184,7 @@ func (c *Core) Status() Status {
 	s.Complete = c.durablyCompleteLog()
 	s.LastTerm = c.tail.last.Term
 	s.Promotable = c.state.mayBePromoted()
-	if s.Promotable && c.visibleIndex > c.state.joinedListIndex { // an unfinished copy has outdated limits, or none
+	if s.Promotable && c.visibleIndex >= c.state.requiredIndex { // an unfinished copy has outdated limits, or none
 		s.ShorterRetention = checkRetention(c.cfg.DefaultRetention(), c.catalog)
 	}
 	s.Refusal = c.RefusalOfRecords()

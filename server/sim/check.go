@@ -394,6 +394,7 @@ func (n *node) checkNode() {
 	}
 	n.checkMembers(&s)
 	n.checkNewCommits(&s)
+	n.noteCompleteLog(&s)
 }
 
 // checkNewCommits compares the entries that the node has committed since the last check with the simulator's model, and

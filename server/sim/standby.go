@@ -154,17 +154,22 @@ func (n *node) checkRefusesPromotion(m *core.Message) {
 	}
 }
 
-// tickStandby notes how far the node says that its log is complete, and deletes the kept logs that it no longer needs,
-// as the server does.
+// noteCompleteLog records how far a standby says that its log is complete. s is the node's status.
+func (n *node) noteCompleteLog(s *core.Status) {
+	switch {
+	case s.Role != core.RoleStandby:
+		n.completeUpTo = 0
+	case !s.MembershipChanging: // a node that was removed and added again may not have saved that yet
+		n.completeUpTo = max(n.completeUpTo, s.Complete.CommitIndex)
+	}
+}
+
+// tickStandby deletes the kept logs that the node no longer needs, as the server does.
 func (n *node) tickStandby() {
 	if n.plan.standbys == 0 {
 		return
 	}
 	s := n.core.Status()
-	n.completeUpTo = max(n.completeUpTo, s.Complete.CommitIndex)
-	if s.Role != core.RoleStandby {
-		n.completeUpTo = 0
-	}
 	current := core.CompleteLog{Cluster: s.Cluster, CommitIndex: s.Complete.CommitIndex}
 	if err := rebuild.PruneKept(n.disk, dir, current); err != nil && !n.diskFailed {
 		n.failRun("node %d: delete a kept log: %v", n.id, err)
@@ -179,7 +184,7 @@ func (n *node) keepLog(l core.CompleteLog) {
 	if n.plan.crashes > 0 && rng.faultOneIn(3) {
 		n.fault.cutPowerWithin(60, rng)
 	}
-	id := n.identity(n.disk)
+	id, _ := core.ReadIdentity(n.log.State().Data) // the core has decoded it before
 	_ = n.log.Close() // it has failed together with the core
 	err := rebuild.Keep(n.disk, dir, l, func(stagingDir string) error {
 		log, err := openLog(n.disk, stagingDir)
