@@ -165,7 +165,7 @@ func (n *node) checkpointing() (unfinished bool) {
 	n.t.Helper()
 	require.NoError(n.t, inspect.Walk(vfs.OS{}, n.Dir, inspect.Options{}, func(item inspect.Item) error {
 		if e, ok := item.(*inspect.EntryItem); ok && e.Entry.Kind == storage.KindControl && e.Entry.Body[0] == 0x12 {
-			unfinished = e.Entry.Body[1] == 0
+			unfinished = e.Entry.Body[1]&1 == 0 // the other bits have the format level
 		}
 		return nil
 	}))
