@@ -185,7 +185,7 @@ func (n *node) keepLog(l core.CompleteLog) {
 		n.fault.cutPowerWithin(60, rng)
 	}
 	id, _ := core.ReadIdentity(n.log.State().Data) // the core has decoded it before
-	_ = n.log.Close() // it has failed together with the core
+	_ = n.log.Close()                              // it has failed together with the core
 	err := rebuild.Keep(n.disk, dir, l, func(stagingDir string) error {
 		log, err := openLog(n.disk, stagingDir)
 		if err != nil {
