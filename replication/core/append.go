@@ -793,23 +793,4 @@ func (c *Core) acknowledge() {
 		// matches is sorted in descending order, so a quorum has all entries up to matches[quorum-1].
 		c.appends.acknowledge(min(c.visibleIndex, matches[quorum-1]), matches)
 	}
-	if c.leaderTransfer.to != 0 && !c.confChangePending() {
-		c.noteKnownCopies()
-	}
-}
-
-// noteKnownCopies raises minCopies of the pending appends to the number of voters that are known to have them, before
-// this leader steps down and forgets that. The leader counts itself, because it completes an append only once its own
-// copy is durable.
-func (c *Core) noteKnownCopies() {
-	voters := c.conf().GetVoters()
-	for _, a := range c.appends.awaitingQuorum {
-		copies := 0
-		c.rawNode.WithProgress(func(id uint64, _ raft.ProgressType, pr tracker.Progress) {
-			if slices.Contains(voters, id) && (pr.Match >= a.Index || PeerID(id) == c.state.self) {
-				copies++
-			}
-		})
-		a.minCopies = max(a.minCopies, copies)
-	}
 }

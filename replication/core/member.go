@@ -16,7 +16,7 @@ import (
 // membership is what a node knows about the members, in addition to raft's configuration.
 type membership struct {
 	peers            map[PeerID]*peer
-	formerVoterCount int    // number of voters in the previous membership; 1 if unknown
+	formerVoterCount int    // number of voters in the previous membership, or a lower bound
 	pendingConfIndex uint64 // entries up to this index may hold a membership change that is not applied yet
 	lastConfIndex    uint64 // index of the last membership change in the log
 	savesInFlight    int    // number of unfinished disk writes of the membership or of the list of node addresses
@@ -56,6 +56,15 @@ func (m *membership) peer(id PeerID) *peer {
 		m.peers[id] = p
 	}
 	return p
+}
+
+// minFormerVoters returns a lower bound for the number of voters in the membership before conf, for a node that has not
+// seen that one. raft adds several voters at once only through a joint configuration, which names the former voters.
+func minFormerVoters(conf *pb.ConfState) int {
+	if outgoing := conf.GetVotersOutgoing(); len(outgoing) > 0 {
+		return len(outgoing)
+	}
+	return max(len(conf.GetVoters())-1, 1)
 }
 
 // confChangePending reports whether the log may have a change of membership that is not applied yet.

@@ -195,7 +195,7 @@ func (c *Core) restore(s *snapshot) {
 	c.raftLog.clearRecent()
 	c.raftLog.applied = s.Index
 	c.raftLog.confs = []confAt{{s.Index, s.conf}}
-	c.membership.formerVoterCount = 1 // the previous membership is unknown, so assume the safe minimum
+	c.membership.formerVoterCount = minFormerVoters(s.conf)
 	c.state.commit = max(c.state.commit, s.Index)
 	c.learnSnapshot(s)
 	c.issueWithState(&Write{

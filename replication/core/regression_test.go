@@ -145,14 +145,7 @@ func TestAppendInDoubtCountsTheVotersOfItsTime(t *testing.T) {
 // still acknowledge the appends that its own disk finishes only after a transfer of leadership.
 func TestTransferAfterChangeOfMembershipFailsNoAppend(t *testing.T) {
 	h := startSites(t, 1)
-	h.led.crash()
-	h.led.boot()
-	h.tick(nil, 40)
-	if leader := h.leader(); leader != h.led {
-		_, err := leader.core.Transfer(h.led.id)
-		require.NoError(t, err)
-		h.tick(nil, 10)
-	}
+	h.restartAsLeader(h.led)
 	h.led.held = true
 	h.nodes[2].held = true
 	a := h.led.do(values("slow"))
@@ -164,4 +157,45 @@ func TestTransferAfterChangeOfMembershipFailsNoAppend(t *testing.T) {
 	require.Equal(t, h.nodes[1], h.leader())
 	require.NoError(t, a.Err)
 	require.GreaterOrEqual(t, a.Copies, 2)
+}
+
+// With five voters, the leader and its successor are no quorum. The restarted leader must conclude from the commit that
+// a third voter has the entry, although the other followers confirm it only to the successor.
+func TestTransferAmongFiveVotersFailsNoAppend(t *testing.T) {
+	h := startSites(t, 0)
+	for range 2 {
+		n := h.bootNext()
+		require.NoError(t, h.led.add(n.id))
+		h.tick(nil, 30)
+	}
+	require.Len(t, h.voters(), 5)
+	h.restartAsLeader(h.led)
+
+	slow := []*testNode{h.led, h.nodes[2], h.nodes[3], h.nodes[4]}
+	for _, n := range slow {
+		n.held = true
+	}
+	a := h.led.do(values("slow"))
+	_, err := h.led.core.Transfer(2)
+	require.NoError(t, err)
+	h.settle()
+	for _, n := range slow {
+		n.held = false
+	}
+	h.tick(nil, 10)
+	require.Equal(t, h.nodes[1], h.leader())
+	require.NoError(t, a.Err)
+	require.GreaterOrEqual(t, a.Copies, 3)
+}
+
+// restartAsLeader restarts a node, and makes it the leader.
+func (s *cluster) restartAsLeader(n *testNode) {
+	n.crash()
+	n.boot()
+	s.tick(nil, 40)
+	if leader := s.leader(); leader != n {
+		_, err := leader.core.Transfer(n.id)
+		require.NoError(s.t, err)
+		s.tick(nil, 10)
+	}
 }

@@ -133,8 +133,7 @@ func (c *Core) startRaft(first, last storage.Position) error {
 	if err != nil {
 		return fmt.Errorf("start raft: %w", err)
 	}
-	// The number of voters before the last change of membership is unknown, so assume the safe minimum.
-	c.membership.formerVoterCount = 1
+	c.membership.formerVoterCount = minFormerVoters(c.conf())
 	if n := len(c.raftLog.confs); n > 0 && c.raftLog.confs[n-1].index == initialPosition(0).Index {
 		c.membership.formerVoterCount = len(c.conf().GetVoters()) // it is the first membership
 	}
