@@ -157,12 +157,13 @@ func (in *instance) checkBucketAllowsTakeover(st *core.Status, kept core.Complet
 				"if it is gone for good, delete the object %s", replaced.Cluster, replaced.Mark)
 			return nil
 		}
-		end, err := repository.FindRestorableEnd(ctx, upload.RepositoryOf(b, st.Cluster), repository.Cluster(st.Cluster))
+		backup := upload.RepositoryOf(b, st.Cluster)
+		end, err := repository.FindRestorableEnd(ctx, backup, repository.Cluster(st.Cluster))
 		hasMore := end.Offset > st.EndOffset || kept.CommitIndex > 0 && end.Index > kept.CommitIndex
 		if hasMore && !force {
 			objection = fmt.Errorf("the backup in %s ends at global offset %d, and has records that this node is "+
 				"missing. Make sure that the first site is not running any more, and pass --force; "+
-				`"zue-server leftovers" can export those records later`, b, end.Offset)
+				`"zue-server leftovers" can export those records later`, backup, end.Offset)
 		}
 		return err
 	})
@@ -243,10 +244,11 @@ func (in *instance) pruneKeptLogs() {
 	for limit.Sleep(in.broker.Limits.Stopping, pruneInterval) == nil {
 		st := in.cluster.Observation()
 		current := core.CompleteLog{Cluster: st.Cluster, CommitIndex: st.Complete.CommitIndex}
-		err := rebuild.PruneKept(vfs.OS{}, in.member.opts.Dir, current)
+		terms := in.node.Catalog().Terms()
+		err := rebuild.PruneKept(vfs.OS{}, in.member.opts.Dir, current, terms)
 		if p, promoted := in.node.Catalog().Promotion(); promoted && err == nil {
 			former := core.CompleteLog{Cluster: p.Former, CommitIndex: p.CommitIndex}
-			err = rebuild.PruneKept(vfs.OS{}, in.member.opts.Dir, former)
+			err = rebuild.PruneKept(vfs.OS{}, in.member.opts.Dir, former, terms)
 		}
 		failing.Log(in.member.logger, textOf(err))
 	}
@@ -286,6 +288,11 @@ func (in *instance) describeStandby(st *api.Status) {
 	}
 	if warning := in.promotionWarning.Load(); warning != nil {
 		st.Warnings = append(st.Warnings, *warning)
+	}
+	for _, path := range rebuild.Diverged(vfs.OS{}, in.member.opts.Dir) {
+		st.Warnings = append(st.Warnings, fmt.Sprintf("%s may have the only copy of acknowledged records, because "+
+			"the cluster may not have continued this standby's earlier log; if a voter's disk was rolled back, "+
+			`read the records with "zue-server restore %[1]s <new_data_dir>"; then delete that directory`, path))
 	}
 	raft := in.cluster.Observation().Status // the broker has just refreshed it
 	if !raft.Promotable {

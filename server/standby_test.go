@@ -4,7 +4,9 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -49,12 +51,13 @@ func (c *testCluster) addStandby(admin *client.Client) *testNode {
 	return n
 }
 
-// awaitComplete waits until the standby's own log is complete, and has all records of node 1.
+// awaitComplete waits until the standby's own log is complete, and has all records of the first node that runs.
 func (n *testNode) awaitComplete() {
 	n.t.Helper()
+	leader := n.nodes[slices.IndexFunc(n.nodes, func(n *testNode) bool { return n.Member != nil })]
 	n.eventually("a complete standby", func() error {
 		st := n.Status()
-		if s := st.Standby; s == nil || !s.Complete || s.KeptLog != "" || st.CommittedOffset < n.nodes[0].Status().EndOffset {
+		if s := st.Standby; s == nil || !s.Complete || s.KeptLog != "" || st.CommittedOffset < leader.Status().EndOffset {
 			return fmt.Errorf("%+v, %d records", s, st.CommittedOffset)
 		}
 		return nil
@@ -241,6 +244,27 @@ func TestBucketObjectsToTakeoverAndStopsTheOldSite(t *testing.T) {
 	require.ErrorIs(t, first.ended(), ErrSuperseded)
 }
 
+// The top of the bucket has the backup of an even earlier cluster, in which the operator would find no leftovers.
+func TestObjectionNamesTheFolderOfAPromotedCluster(t *testing.T) {
+	t.Parallel()
+	first, promoted := startSites(t, withBucket(t))
+	first.awaitBackup()
+	first.stop()
+	promoted.awaitSilence()
+	_, err := promoted.promote(client.Options{}, takeover)
+	require.NoError(t, err)
+	standby := promoted.addStandby(connect(t, promoted.addr, client.Options{}))
+	standby.stop()
+	promoted.dial().append("only in the bucket")
+	promoted.awaitBackup()
+	folder := promoted.Status().Bucket.Location
+	promoted.stop()
+	standby.start()
+	standby.awaitSilence()
+	_, err = standby.promote(client.Options{}, takeover)
+	require.ErrorContains(t, err, "the backup in "+folder+" ends")
+}
+
 func TestDrillLeavesTheFirstSiteAlone(t *testing.T) {
 	t.Parallel()
 	first, drill := startSites(t, withBucket(t))
@@ -345,24 +369,40 @@ func TestSecondPromotedStandbyStops(t *testing.T) {
 	winner.awaitBackup()
 }
 
-// The first site is lost while its standby copies the log again.
-func TestPromotionUsesKeptLog(t *testing.T) {
-	t.Parallel()
-	first, standby := startSites(t, func(o *MemberOptions) {
-		o.MaxDowntime, o.CleanInterval, o.Storage.SegmentBytes = time.Second, 50*time.Millisecond, 16<<10
-		o.CatchUpRate = 1          // so that the copy never ends
-		o.RetentionAge = time.Hour // which the unfinished copy does not know yet
-	})
-	standby.stop()
-	p, value := first.dial(), string(make([]byte, 4000))
-	first.eventually("cleaning without the standby", func() error {
-		newAPI(t, first.addr).want(http.StatusOK, "POST /v1/topics/default/trim",
+// cleansQuickly makes the voters stop waiting for a standby after a second.
+func cleansQuickly(o *MemberOptions) {
+	o.MaxDowntime, o.CleanInterval, o.Storage.SegmentBytes = time.Second, 50*time.Millisecond, 16<<10
+}
+
+// removeRecords appends and trims records, until the node's files have none of those that it had before.
+func (n *testNode) removeRecords() {
+	n.t.Helper()
+	p, value := n.dial(), string(make([]byte, 4000))
+	for range 20 {
+		p.append(value)
+	}
+	end := n.Status().EndOffset
+	n.eventually("cleaning without the standby", func() error {
+		newAPI(n.t, n.addr).want(http.StatusOK, "POST /v1/topics/default/trim",
 			fmt.Sprintf(`{"partition":0,"before":%d}`, p.append(value)))
-		if first.Status().FirstOffset < 2 {
+		if n.Status().FirstOffset < end {
 			return errors.New("the log still has the first records")
 		}
 		return nil
 	})
+}
+
+// The first site is lost while its standby copies the log again.
+func TestPromotionUsesKeptLog(t *testing.T) {
+	t.Parallel()
+	first, standby := startSites(t, func(o *MemberOptions) {
+		cleansQuickly(o)
+		o.CatchUpRate = 1          // so that the copy never ends
+		o.RetentionAge = time.Hour // which the unfinished copy does not know yet
+	})
+	standby.stop()
+	first.removeRecords()
+	p, value := first.dial(), string(make([]byte, 4000))
 	for range 200 {
 		p.append(value)
 	}
@@ -374,4 +414,60 @@ func TestPromotionUsesKeptLog(t *testing.T) {
 	require.NoError(t, err)
 	require.True(t, plan.UsesKeptLog)
 	require.Equal(t, "early", standby.dial().value(0))
+}
+
+// While the standby is down, the only voter restarts, and cleans its log so far that the two logs cannot be compared.
+// If the voter has restarted from an old copy of its disk, the standby has the only copy of a record.
+func TestKeptLogIsDeletedOnlyIfTheClusterHasContinuedIt(t *testing.T) {
+	t.Parallel()
+	for _, rolledBack := range []bool{false, true} {
+		t.Run(fmt.Sprint("rolled back: ", rolledBack), func(t *testing.T) {
+			t.Parallel()
+			first, standby := startSites(t, cleansQuickly)
+			first.stop()
+			oldCopy := filepath.Join(t.TempDir(), "data")
+			require.NoError(t, os.CopyFS(oldCopy, os.DirFS(first.dir)))
+			first.start()
+			admin := connect(t, first.addr, client.Options{})
+			_, err := admin.Append(t.Context(), nil, []byte("acknowledged"))
+			require.NoError(t, err)
+			standby.eventually("the record of the new term", func() error {
+				if len(standby.instance().node.Catalog().Terms()) < 2 {
+					return errors.New("it has not arrived")
+				}
+				return nil
+			})
+			standby.awaitComplete()
+			standby.stop()
+			first.stop()
+			if rolledBack {
+				first.dir = oldCopy
+			}
+			first.start()
+			_, err = admin.Append(t.Context(), nil, []byte("later"))
+			require.NoError(t, err)
+			first.removeRecords()
+
+			standby.start()
+			standby.awaitLogged("copies the log again")
+			standby.awaitComplete()
+			standby.eventually("the end of the kept log", func() error {
+				if kept, _ := filepath.Glob(standby.dir + "/old/standby-*"); len(kept) > 0 {
+					return fmt.Errorf("%v remains", kept)
+				}
+				return nil
+			})
+			preserved, _ := filepath.Glob(standby.dir + "/old/*/*.log")
+			if !rolledBack {
+				require.Empty(t, preserved)
+				return
+			}
+			require.NotEmpty(t, preserved)
+			require.Contains(t, fmt.Sprint(standby.Status().Warnings), filepath.Dir(preserved[0]))
+			log, err := storage.Open(filepath.Dir(preserved[0]), storage.Options{ReadOnly: true, ManualCommit: true})
+			require.NoError(t, err)
+			require.EqualValues(t, 2, log.LastPosition().Offset)
+			require.NoError(t, log.Close())
+		})
+	}
 }

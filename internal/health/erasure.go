@@ -64,9 +64,9 @@ var slowTopicProblems = map[string]string{
 // oldDirectoryProblem tells the operator what to do with dir, which holds a log that the node has replaced. The
 // directory's name begins with the reason for the replacement.
 //
-// A "superseded-" log had diverged from the cluster's log, so it may have records that no other node has.
+// A "superseded-" or "diverged-" log differs from the cluster's log, so it may have records that no other node has.
 func oldDirectoryProblem(dir string) string {
-	if strings.HasPrefix(path.Base(dir), "superseded-") {
+	if strings.HasPrefix(path.Base(dir), "superseded-") || strings.HasPrefix(path.Base(dir), "diverged-") {
 		return dir + ` may have the only copy of acknowledged records: before you delete it, read them with ` +
 			`"zue-server restore", or after a promotion with "zue-server leftovers"`
 	}

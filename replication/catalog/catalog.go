@@ -92,6 +92,7 @@ type tables struct {
 	bucket           bucketTable    // which leaders have written to the backup bucket
 	promotions       promotionTable // which clusters this one has replaced
 	defaultRetention defaultRetentionTable
+	terms            termTable
 
 	waiters       waiters         // readers that wait for new records
 	savedCleaning watermark.State // the cleaning progress that the node has saved on disk
@@ -133,7 +134,7 @@ func New(maxPartitions int, defaults Policy) *Catalog {
 	}
 	c.all = []table{
 		&c.log, &c.clock, &c.topics, &c.objects, &c.transactions, &c.producers, &c.bucket,
-		&c.promotions, &c.defaultRetention,
+		&c.promotions, &c.defaultRetention, &c.terms,
 	}
 
 	c.waiters = waiters{tables: &c.tables, byPartition: map[uint32]*Position{}}

@@ -20,6 +20,7 @@ type checkpointPart struct {
 	formerClusters   formerClusters   // former clusters from which the log was restored; only in part 0
 	promotions       Promotions       // only in part 0
 	defaultRetention DefaultRetention // only in part 0
+	terms            Terms            // only in part 0
 	clock            clockState       // the leader's time and the cleaning limits; only in part 0
 	timeline         timeline         // when entries were appended; only in part 0
 	bucket           BucketState      // who writes to the backup bucket; only in part 0
@@ -46,7 +47,8 @@ func (p *checkpointPart) hasFormerClusters() bool {
 	return p.isFirstPart() && wasRestored
 }
 
-// hasStandbyFields reports whether this part of a metadata snapshot has the promotions and the default retention.
+// hasStandbyFields reports whether this part of a metadata snapshot has the promotions, the default retention and the
+// terms.
 func (p *checkpointPart) hasStandbyFields() bool { return p.isFirstPart() && p.level >= StandbyLevel }
 
 // appendHeader encodes the fields of a checkpoint part that precede its topics.
@@ -68,6 +70,7 @@ func (p *checkpointPart) appendHeader(dst []byte) []byte {
 	if p.hasStandbyFields() {
 		dst = p.promotions.appendTo(dst)
 		dst = p.defaultRetention.appendTo(dst)
+		dst = p.terms.appendTo(dst)
 	}
 	return dst
 }
@@ -128,6 +131,7 @@ func parsePart(body []byte) (*checkpointPart, error) {
 	if p.hasStandbyFields() {
 		p.promotions = readPromotions(&d)
 		p.defaultRetention = readDefaultRetention(&d)
+		p.terms = readTerms(&d)
 	}
 	p.topics = readTopics(&d)
 	for n := d.UvarintUpTo(math.MaxUint32); n > 0 && !d.Failed(); n-- {

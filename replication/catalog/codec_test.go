@@ -88,13 +88,14 @@ func TestGolden(t *testing.T) {
 		},
 	}}
 	retention := DefaultRetention{Millis: 604_800_000, Bytes: 1 << 30, OffsetsMillis: 1000, TransactionalIDMillis: 2000}
+	term := Term{Number: 7, FirstIndex: 200, ID: 0x0807060504030201}
 	promoted := checkpointPart{level: StandbyLevel, last: true, nextPartition: 1, defaultRetention: retention,
-		promotions: Promotions{goldenPromotion}, timeline: timeline{}}
+		promotions: Promotions{goldenPromotion}, terms: Terms{term}, timeline: timeline{}}
 	aborted := New(1, DefaultPolicy)
 	aborted.transactions.restore(goldenTransactions())
 	for name, body := range map[string][]byte{"changes": changes, "first_part": first.encode(), "last_part": last.encode(),
 		"transactions": goldenTransactions().take(2, 1000), "forget": aborted.EncodeForgetAborts(200), "objects": goldenObjects(), "garbage-collection": encodeGC(150),
-		"bucket": goldenBucketState.appendTo([]byte{controlBucket}), "promoted_part": promoted.encode(), "default-retention": retention.Encode(),
+		"bucket": goldenBucketState.appendTo([]byte{controlBucket}), "promoted_part": promoted.encode(), "default-retention": retention.Encode(), "term": term.Encode(),
 		"level": EncodeLevel(2), "id": New(1, DefaultPolicy).producers.encodeID(300), "clock-entry": goldenClockEntry.Encode(), "starts": EncodeStarts([]Start{{7, 200}, {0, 400}, {7, 250}})} {
 		require.True(t, IsControl(body))
 		path := filepath.Join("testdata", "golden", name+".hex")
@@ -157,7 +158,8 @@ func FuzzParseChanges(f *testing.F) {
 }
 
 func FuzzParsePart(f *testing.F) {
-	promoted := checkpointPart{level: StandbyLevel, last: true, nextPartition: 1, promotions: Promotions{goldenPromotion}}
+	promoted := checkpointPart{level: StandbyLevel, last: true, nextPartition: 1, promotions: Promotions{goldenPromotion},
+		terms: Terms{{Number: 7, FirstIndex: 200, ID: 1}}}
 	f.Add(promoted.encode()[1:])
 	c, _ := fuzzed(f)
 	for first := true; ; first = false {

@@ -98,7 +98,7 @@ type Config struct {
 	// of the machine. It is needed if this run or the previous one is unsynced, so always set it.
 	Unsynced bool
 	BootID   string
-	// Rand is the source of incarnations and of the cluster id.
+	// Rand is the source of incarnations, of the cluster id, and of the ids of terms.
 	Rand *rand.Rand
 }
 

@@ -81,6 +81,8 @@ type leadership struct {
 	leader      PeerID // 0: unknown
 	term        uint64
 	electedTick uint64 // tick at which this node became leader
+	// termFirstIndex is the index of the first entry that this node has appended as the leader of this term.
+	termFirstIndex uint64
 	// leaderHeardTick is the tick at which this node last received a message from a leader.
 	leaderHeardTick     uint64
 	leaderlessSinceTick uint64 // tick since which no leader is known
@@ -438,6 +440,7 @@ func (c *Core) tickMember() {
 	switch {
 	case c.role == raft.StateLeader:
 		c.tickLeader()
+		c.recordTerm()
 		c.recordDefaultRetention()
 		c.tickRetention()
 		c.tickForgetAborted()

@@ -36,6 +36,8 @@ type CompleteLog struct {
 	CommitIndex uint64
 	// UpToMillis is a time, in Unix milliseconds, before which the log has every acknowledged record, or 0.
 	UpToMillis int64
+	// TermID is the result of [catalog.Terms.IDAt] for CommitIndex.
+	TermID uint64
 }
 
 // RecopyError is the error with which the core of a standby fails if it cannot continue with its log. The log is
@@ -62,7 +64,10 @@ func completeLog(st *state, cleaned watermark.State, topics *catalog.Reader, com
 		return CompleteLog{}
 	}
 	upToMillis, _ := topics.Clock().Time()
-	return CompleteLog{Cluster: st.cluster, CommitIndex: commitIndex, UpToMillis: max(upToMillis, 0)}
+	return CompleteLog{
+		Cluster: st.cluster, CommitIndex: commitIndex, UpToMillis: max(upToMillis, 0),
+		TermID: topics.Terms().IDAt(commitIndex),
+	}
 }
 
 // completeUpTo describes this node's log as if it were committed up to commitIndex, or returns zero if it is

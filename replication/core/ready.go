@@ -92,6 +92,7 @@ func (c *Core) updateLeadership() {
 	c.role, c.term = role, term
 	if role == raft.StateLeader {
 		c.electedTick = c.ticks
+		c.termFirstIndex = c.tail.last.Index + 1
 		c.leaderTransfer = leaderTransfer{}
 		// Any entry of an earlier leader may be a change of membership, so allow no new one until all are applied.
 		c.membership.pendingConfIndex = c.tail.last.Index

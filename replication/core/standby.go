@@ -86,6 +86,20 @@ func (c *Core) requireStandbyLevel() error {
 	return c.catalog.Reader().Level().Require(catalog.StandbyLevel, "a standby")
 }
 
+// recordTerm lets a leader that has standbys give its term a random id. A standby that has to copy the log again can
+// then tell whether the cluster has continued its old log, or a voter's disk was rolled back.
+func (c *Core) recordTerm() {
+	if !c.state.nodeList.hasStandby() || c.catalog.HasRecordedTerm(c.term) {
+		return
+	}
+	if c.err != nil || !c.leads() || !c.catalogIsCurrent() {
+		return
+	}
+	term := catalog.Term{Number: c.term, FirstIndex: c.termFirstIndex, ID: max(c.cfg.Rand.Uint64(), 1)}
+	c.propose(c.newInternalEntry(term.Encode()))
+	c.processReady() // so that the catalog has the entry
+}
+
 // StandbyReplica describes a standby as the leader sees it.
 type StandbyReplica struct {
 	// Lag is the age of the oldest entry that the standby is missing, to within about a second or 3%, and LagBytes is

@@ -5,7 +5,9 @@ import (
 	"fmt"
 	"io/fs"
 	"path/filepath"
+	"strings"
 
+	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/storage/vfs"
 )
@@ -15,7 +17,9 @@ import (
 
 const (
 	// keptFormat is the name of such a directory. It describes the log, so that nobody has to open it.
-	keptFormat = "standby-%016x-%d-%d"
+	keptFormat = "standby-%016x-%d-%d-%016x"
+	// divergedPrefix replaces "standby-" in the name of a kept log that the cluster may not have continued.
+	divergedPrefix = "diverged-"
 	// obsoleteName is the name of a directory in OldDir whose files are being deleted.
 	obsoleteName = "standby-obsolete"
 )
@@ -23,7 +27,7 @@ const (
 // Keep moves the complete log l of a standby aside, and puts the log that build writes in its place: see [Swap]. If an
 // earlier kept log is at least as long, the next [PruneKept] deletes l.
 func Keep(fsys vfs.FS, dir string, l core.CompleteLog, build func(dir string) error) error {
-	if err := PruneKept(fsys, dir, core.CompleteLog{Cluster: l.Cluster}); err != nil {
+	if err := removeObsolete(fsys, dir); err != nil {
 		return err
 	}
 	if Kept(fsys, dir, l.Cluster).CommitIndex >= l.CommitIndex {
@@ -34,7 +38,7 @@ func Keep(fsys vfs.FS, dir string, l core.CompleteLog, build func(dir string) er
 
 // KeptPath returns the path to which [Keep] moves a log.
 func KeptPath(dir string, l core.CompleteLog) string {
-	return filepath.Join(dir, OldDir, fmt.Sprintf(keptFormat, l.Cluster, l.CommitIndex, l.UpToMillis))
+	return filepath.Join(dir, OldDir, fmt.Sprintf(keptFormat, l.Cluster, l.CommitIndex, l.UpToMillis, l.TermID))
 }
 
 // obsoletePath returns the path to which a standby moves a log that it does not need, so that [PruneKept] deletes it.
@@ -45,7 +49,7 @@ func keptLogs(fsys vfs.FS, dir string, cluster uint64) (logs []core.CompleteLog)
 	names, _ := fsys.List(filepath.Join(dir, OldDir)) // it may not exist
 	for _, name := range names {
 		var l core.CompleteLog
-		_, err := fmt.Sscanf(name, keptFormat, &l.Cluster, &l.CommitIndex, &l.UpToMillis)
+		_, err := fmt.Sscanf(name, keptFormat, &l.Cluster, &l.CommitIndex, &l.UpToMillis, &l.TermID)
 		if err == nil && l.Cluster == cluster && filepath.Base(KeptPath(dir, l)) == name {
 			logs = append(logs, l)
 		}
@@ -80,19 +84,26 @@ func RestoreKept(fsys vfs.FS, dir string, l core.CompleteLog) error {
 	return err
 }
 
-// PruneKept deletes the kept logs that are no longer needed, because another kept log or the current one is at least as
-// long. current describes the current log, and needs only its Cluster if that log is incomplete.
-func PruneKept(fsys vfs.FS, dir string, current core.CompleteLog) error {
-	longest := Kept(fsys, dir, current.Cluster)
+// PruneKept deletes the kept logs of which the current log is a continuation. current describes the current log, and
+// needs only its Cluster if that log is incomplete. terms are those of its catalog.
+//
+// If the current log is long enough, but its terms do not show that it continues a kept log, a voter's disk may have
+// been rolled back. The kept log may then have the only copy of records, so it is left to the operator: see [Diverged].
+func PruneKept(fsys vfs.FS, dir string, current core.CompleteLog, terms catalog.Terms) error {
 	if err := removeObsolete(fsys, dir); err != nil {
 		return err
 	}
 	for _, l := range keptLogs(fsys, dir, current.Cluster) {
-		if l == longest && l.CommitIndex > current.CommitIndex {
+		if l.CommitIndex > current.CommitIndex {
 			continue
 		}
 		// Rename it first, so that a crash cannot leave a part of a log under the name of a complete one.
-		if err := fsys.Rename(KeptPath(dir, l), obsoletePath(dir)); err != nil {
+		newPath := obsoletePath(dir)
+		if isContinued := l.TermID != 0 && l.TermID == terms.IDAt(l.CommitIndex); !isContinued {
+			description := strings.TrimPrefix(filepath.Base(KeptPath(dir, l)), "standby-")
+			newPath = filepath.Join(dir, OldDir, divergedPrefix+description)
+		}
+		if err := fsys.Rename(KeptPath(dir, l), newPath); err != nil {
 			return err
 		}
 		if err := fsys.SyncDir(filepath.Join(dir, OldDir)); err != nil {
@@ -103,6 +114,18 @@ func PruneKept(fsys vfs.FS, dir string, current core.CompleteLog) error {
 		}
 	}
 	return nil
+}
+
+// Diverged returns the paths of the logs that [PruneKept] has not deleted, because they may have the only copy of
+// records.
+func Diverged(fsys vfs.FS, dir string) (paths []string) {
+	names, _ := fsys.List(filepath.Join(dir, OldDir)) // it may not exist
+	for _, name := range names {
+		if strings.HasPrefix(name, divergedPrefix) {
+			paths = append(paths, filepath.Join(dir, OldDir, name))
+		}
+	}
+	return paths
 }
 
 // removeObsolete deletes the directory obsoleteName, if it exists.

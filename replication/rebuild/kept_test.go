@@ -8,6 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/vfs"
@@ -48,7 +49,7 @@ func TestKeptLogSurvivesPowerFailureAtEachStep(t *testing.T) {
 			return nil
 		})
 		finished = Keep(disk, "data", long, logWith(disk, 3)) == nil &&
-			PruneKept(disk, "data", short) == nil &&
+			PruneKept(disk, "data", short, nil) == nil &&
 			Keep(disk, "data", short, logWith(disk, 0)) == nil &&
 			RestoreKept(disk, "data", long) == nil
 
@@ -66,15 +67,36 @@ func TestKeptLogSurvivesPowerFailureAtEachStep(t *testing.T) {
 }
 
 func TestPruneKept(t *testing.T) {
-	disk, kept := vfs.NewMem(), core.CompleteLog{Cluster: 7, CommitIndex: 9, UpToMillis: 1000}
+	disk, kept := vfs.NewMem(), core.CompleteLog{Cluster: 7, CommitIndex: 9, UpToMillis: 1000, TermID: 0xa}
+	terms := catalog.Terms{{Number: 1, FirstIndex: 1, ID: 0xa}, {Number: 2, FirstIndex: 10, ID: 0xb}}
 	require.NoError(t, logWith(disk, 9)("data"))
 	require.NoError(t, Keep(disk, "data", kept, logWith(disk, 0)))
 	for _, current := range []core.CompleteLog{{Cluster: 7}, {Cluster: 7, CommitIndex: 8}, {Cluster: 8, CommitIndex: 99}} {
-		require.NoError(t, PruneKept(disk, "data", current))
+		require.NoError(t, PruneKept(disk, "data", current, terms))
 		require.Equal(t, kept, Kept(disk, "data", 7))
 	}
-	require.NoError(t, PruneKept(disk, "data", core.CompleteLog{Cluster: 7, CommitIndex: 9}))
+	require.NoError(t, PruneKept(disk, "data", core.CompleteLog{Cluster: 7, CommitIndex: 9}, terms))
 	names, err := disk.List(filepath.Join("data", OldDir))
 	require.NoError(t, err)
 	require.Empty(t, names)
+}
+
+func TestPruneKeptPreservesALogThatWasNotContinued(t *testing.T) {
+	for name, c := range map[string]struct {
+		keptID uint64
+		terms  catalog.Terms
+	}{
+		"the term was repeated":          {0xa, catalog.Terms{{Number: 2, FirstIndex: 5, ID: 0xb}}},
+		"the term has ended earlier":     {0xa, catalog.Terms{{FirstIndex: 5, ID: 0xa}, {FirstIndex: 9, ID: 0xb}}},
+		"the term is forgotten":          {0xa, catalog.Terms{{Number: 200, FirstIndex: 50, ID: 0xb}}},
+		"neither log has recorded terms": {0, nil},
+	} {
+		disk, kept := vfs.NewMem(), core.CompleteLog{Cluster: 7, CommitIndex: 9, TermID: c.keptID}
+		require.NoError(t, logWith(disk, 9)("data"))
+		require.NoError(t, Keep(disk, "data", kept, logWith(disk, 0)))
+		require.NoError(t, PruneKept(disk, "data", core.CompleteLog{Cluster: 7, CommitIndex: 99}, c.terms))
+		require.Zero(t, Kept(disk, "data", 7), name)
+		require.Len(t, Diverged(disk, "data"), 1, name)
+		require.EqualValues(t, 9, endOffsetOf(t, disk, Diverged(disk, "data")[0]), name)
+	}
 }

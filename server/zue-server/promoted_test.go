@@ -139,7 +139,7 @@ func TestRecoverStandby(t *testing.T) {
 	require.Contains(t, fails(t, "recover", interrupted, "--yes"), "which finishes it")
 
 	copying := copyOf(t, s.standbyDir)
-	kept := copying + "/old/standby-" + clusterID + "-1000-0"
+	kept := copying + "/old/standby-" + clusterID + "-1000-0-0000000000000001"
 	require.NoError(t, os.CopyFS(kept, os.DirFS(s.standbyDir)))
 	require.Contains(t, fails(t, "recover", copying, "--yes"), "add --from "+kept)
 	succeeds(t, "recover", copying, "--yes", "--from", kept)
