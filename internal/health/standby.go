@@ -90,7 +90,10 @@ func (c *Cluster) OwnStandbyStatus(id uint16) *api.StandbyStatus {
 // cluster has stopped waiting.
 func (c *Cluster) standbyWarnings() (found []string) {
 	for _, id := range c.Standbys() {
-		if own := c.OwnStandbyStatus(id); own != nil && !own.ReachesCluster && c.OnlyStandbysRespond() {
+		own := c.OwnStandbyStatus(id)
+		// A standby that has just started knows no leader, but does not report a lost cluster yet.
+		isCutOff := own != nil && (!own.ReachesCluster || c.Node(id).Status.Cluster.Leader == 0)
+		if isCutOff && c.OnlyStandbysRespond() {
 			found = append(found, fmt.Sprintf("standby %d has not heard from a leader for %s, and no voter responds: "+
 				`check the link to the first site; if that site is lost, see "zue-client cluster promote --help"`,
 				id, units.Duration(time.Duration(own.LeaderSilentSeconds)*time.Second)))

@@ -211,6 +211,11 @@ func findPromotion(dir string, o leftoverOptions) (*catalog.Promotion, error) {
 func (r *rebuilder) findFork(
 	ctx context.Context, src *rebuild.Source, p *catalog.Promotion, o leftoverOptions,
 ) (rebuild.Fork, error) {
+	if p == nil && *o.fromOffset > src.End.Offset {
+		return rebuild.Fork{}, fmt.Errorf("--from-offset %d: this log ends at global offset %d, so it cannot show "+
+			"what the new cluster is missing; use another old node, or the backup of the cluster that the new one's "+
+			"status names after \"promoted from\"", *o.fromOffset, src.End.Offset)
+	}
 	if p == nil {
 		fmt.Fprintf(r.out, "Assuming that the new cluster has the same records before global offset %d. "+
 			"It may also have the changes of topics at exactly that offset.\n", *o.fromOffset)
@@ -368,8 +373,8 @@ func (r *rebuilder) warnOfLeftovers(l *leftoverReport, other rebuild.OtherLeftov
 			"<new_data_dir>\", and start a separate server there", strings.Join(l.Tiered, ", "), r.result.Dir))
 	}
 	if other.Cleaned {
-		r.warn("the log was cleaned after the promotion, so the list may be missing changes of topics, " +
-			"and the first records of transactions that were open at the promotion")
+		r.warn("cleaning or a restore has rewritten this part of the log, so the list may be missing changes of " +
+			"topics, and the first records of transactions that were open at the promotion")
 	}
 	if other.UnknownBeginnings > 0 {
 		r.warn(fmt.Sprintf("compaction has removed the beginning of %s; if one began before global offset %d, "+

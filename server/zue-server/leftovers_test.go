@@ -165,6 +165,7 @@ func TestLeftovers(t *testing.T) {
 	check(s.dir)
 	check(s.dir, "--from-offset", fmt.Sprint(fork))
 	require.True(t, leftoversOf(t, s.dir).Exact)
+	require.Contains(t, fails(t, "leftovers", s.dir, "--from-offset=1000"), "cannot show what the new cluster is missing")
 	require.Contains(t, refused(t, exitUsage, "leftovers", s.dir, "--export", "--topic=__zue_users"), "internal")
 
 	text := succeeds(t, "rejoin", s.dir)

@@ -38,9 +38,11 @@ func (r *rebuilder) rejoin(_ context.Context, dirs []string) error {
 	// The file with the refusal has moved with the log.
 	if refusal, _ := cluster.ReadRefusal(old); refusal != nil && refusal.Promotion != nil {
 		fmt.Fprintf(r.out,
-			`Done: start the server with --join %d, and the secret of the new cluster %016x, if any. Then add it:
+			`Done: start the server with --join %d or its cluster.conf. It waits until you add it to cluster %016x.
+If the node is at the site of the promoted node, add it as a voter, and otherwise as a standby:
+  zue-client cluster add %[1]d <host:port> --nodes <promoted node>
   zue-client cluster add %[1]d <host:port> --standby --nodes <promoted node>
-Leave out --standby to make it a voter. In a cluster with users, add --key-file <cluster secret>.
+In a cluster with users, add --key-file <cluster secret>.
 To list and export the records that the new cluster does not have, run:
   zue-server leftovers %[3]s
 `, refusal.Node, refusal.Cluster, old)

@@ -71,9 +71,8 @@ func explainPromotion(p *catalog.Promotion, dir string) error {
 	return fmt.Errorf("%w: a standby was promoted to cluster %016x, which has replaced this one. "+
 		"This log may have the only copy of the newest records: "+
 		"run \"zue-server leftovers %s\" to list and export them. "+
-		"To make this node a standby of the new cluster, run \"zue-server rejoin %[3]s\", "+
-		"which keeps the present log in a subdirectory, start the server again, "+
-		"and run \"zue-client cluster add --standby\". "+
+		"To add this node to the new cluster, run \"zue-server rejoin %[3]s\", "+
+		"which keeps the present log in a subdirectory, and prints the next steps. "+
 		"If the promotion was a mistake, stop the new cluster, and run \"zue-server stay-separate %[3]s\"",
 		ErrSuperseded, p.Cluster, dir)
 }

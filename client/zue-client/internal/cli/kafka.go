@@ -18,7 +18,8 @@ import (
 	"github.com/zue-log/zue/client"
 )
 
-var errNoKafka = errors.New("this command needs Kafka's protocol, which the server does not offer: add kafka to its --protocols")
+var errNoKafka = errors.New("this command needs Kafka's protocol, which the server does not offer: " +
+	"add kafka to its --protocols; a disaster recovery drill offers it only with --writable")
 
 // DialKafka connects to Zue with Kafka's protocol. Only "consume --group" and the import commands need it.
 func (a *App) DialKafka(ctx context.Context, s Server, more ...kgo.Opt) (*kgo.Client, error) {

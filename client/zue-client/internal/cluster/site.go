@@ -313,8 +313,8 @@ func (a *app) printPromoted(st *api.Status) error {
 	if p.Mode == api.ModeTakeover {
 		text.WriteString("next: restart transactional producers, and add nodes, because this is the only copy\n")
 	} else {
-		fmt.Fprintf(&text, "this is a drill: afterwards, stop the node, and unless it is a copy of another one, "+
-			"run \"zue-client cluster remove %d\" at the first site\n", st.Cluster.Node)
+		fmt.Fprintf(&text, "this is a drill: afterwards, stop the node, and run \"zue-client cluster remove %d\" "+
+			"at the first site, unless you have cloned the node from a standby that is still running\n", st.Cluster.Node)
 	}
 	return a.Print(text.String(), struct {
 		Cluster string `json:"cluster"`

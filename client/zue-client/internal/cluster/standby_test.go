@@ -58,6 +58,10 @@ func TestStatusAtStandbyThatIsCutOff(t *testing.T) {
 	require.Contains(t, text, "its log is complete up to 2027-01-04T12:00:00Z")
 	require.Contains(t, text, "standby 4 has not heard from a leader for 1m30s")
 	require.NotContains(t, text, "appends fail")
+
+	// A standby that has just started still gives a leader time to get in touch.
+	own.ReachesCluster, poll.Node(4).Status.Cluster.Leader = true, 0
+	require.Contains(t, fmt.Sprint(poll.Warnings()), "cluster promote")
 }
 
 // Each problem of a standby gets one finding, and none is a reason not to stop a node.

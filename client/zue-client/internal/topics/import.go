@@ -277,7 +277,7 @@ func (a *app) importFinishCommand() *cobra.Command {
 	var f importFlags
 	o := importer.FinishOptions{Quiet: 3 * time.Second}
 	cmd := &cobra.Command{
-		Use:   "finish --from <host:port>",
+		Use:   "finish (--from <host:port> | --without-source)",
 		Short: "Copy the last records and the group offsets, verify the copy, and allow appends",
 		Long: `Run finish after you have stopped the producers. It copies the remaining records, and compares Kafka and
 Zue record by record. It then copies the committed offsets and the ACLs, and lets clients append to the topics.

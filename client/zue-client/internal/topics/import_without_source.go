@@ -50,7 +50,7 @@ func (a *app) addWithoutSource(cmd *cobra.Command, f *importFlags, finish *impor
 	cmd.Flags().BoolVar(&o.AllowReachable, "allow-reachable", false,
 		"with --without-source, finish even if the source still accepts connections")
 	cmd.Flags().BoolVar(&o.AllowIncomplete, "allow-incomplete", false,
-		"with --without-source, finish even if the import had not caught up, or has not run in the last hour")
+		"with --without-source, finish even if the import had not caught up, or has not seen the source in the last hour")
 	withSource := cmd.RunE
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if withoutSource {
