@@ -91,13 +91,16 @@ func (in *instance) planPromotion(
 	log, err := in.node.CheckPromotion(in.broker.Limits.Stopping, p.mode)
 	isTakeover := p.mode == catalog.Takeover
 	switch {
-	case errors.Is(err, core.ErrLeaderAlive), err == nil && isTakeover && in.reachesCluster(&st):
+	case errors.Is(err, core.ErrLeaderAlive):
 		return p, plan, errors.New(`it can reach its cluster: use "cluster switch", which loses nothing, ` +
 			"or --drill to rehearse; if the first site is beyond repair, stop its nodes")
 	case err != nil:
 		return p, plan, err
-	case !isTakeover && !request.Force && !in.reachesCluster(&st):
-		return p, plan, errors.New("it cannot reach its cluster, and after a drill it can never take over: " +
+	case isTakeover && in.reachesCluster(&st):
+		return p, plan, errors.New("it is connected to a majority of the voters, which may be about to elect a " +
+			"leader: wait for that; if they have lost their data, stop them, and run this command again")
+	case !isTakeover && !request.Force && !hearsLeader(&st):
+		return p, plan, errors.New("it has not heard from a leader, and after a drill it can never take over: " +
 			"leave out --drill in a real disaster, or pass --force")
 	case st.ShorterRetention != nil:
 		return p, plan, st.ShorterRetention
@@ -116,7 +119,14 @@ func (in *instance) planPromotion(
 	return p, api.PromotePlan{CompleteUpTo: timeOf(log.UpToMillis), UsesKeptLog: p.kept.CommitIndex > 0}, err
 }
 
-// reachesCluster reports whether this node has just heard from a leader, or is connected to a majority of the voters.
+// hearsLeader reports whether the standby with this status has just heard from a leader. Only that shows that its
+// cluster works, because a voter that has lost its disk accepts connections too.
+func hearsLeader(st *core.Status) bool {
+	return st.Leader != 0 && st.LeaderSilentTicks <= core.SlowStepTimeouts*cluster.ElectionTicks
+}
+
+// reachesCluster reports whether this node's cluster may be working: the node has just started or heard from a leader,
+// or is connected to a majority of the voters.
 func (in *instance) reachesCluster(st *core.Status) bool {
 	heardLeader := st.LeaderSilentTicks <= core.SlowStepTimeouts*cluster.ElectionTicks
 	return st.Role == core.RoleLeader || heardLeader || in.cluster.ReachesMajority(st)
@@ -283,7 +293,8 @@ func (in *instance) describeStandby(st *api.Status) {
 		}
 		if p.Mode != catalog.Takeover {
 			st.Warnings = append(st.Warnings, "this cluster is a disaster recovery drill: "+
-				"afterwards, stop it, and delete its data directory and its folder in the bucket")
+				"afterwards, if the first site still has its data, "+
+				"stop this node, and delete its data directory and its folder in the bucket")
 		}
 	}
 	if warning := in.promotionWarning.Load(); warning != nil {

@@ -276,6 +276,19 @@ func TestDrillLeavesTheFirstSiteAlone(t *testing.T) {
 	_, err = connect(t, drill.addr, client.Options{}).Append(t.Context(), nil, []byte("v"))
 	require.ErrorContains(t, err, "drill")
 
+	// Whoever reaches the drill by mistake must not think that a user is deleted, or that a job is done.
+	require.ErrorContains(t, connect(t, drill.addr, client.Options{}).CreateTopics(t.Context(), 1, "new"), "drill")
+	a := newAPI(t, drill.addr)
+	for route, body := range map[string]string{
+		"POST /v1/users":                  `{"user":"root","password":"a long password"}`,
+		"POST /v1/queues/jobs/receive":    `{"topic":"default"}`,
+		"POST /subjects/a-value/versions": `{"schema":"\"int\""}`,
+	} {
+		status, response := a.call(route, body)
+		require.GreaterOrEqual(t, status, http.StatusBadRequest, route)
+		require.Contains(t, string(response), "drill", route)
+	}
+
 	// At its start, a node looks for the mark, and dials the others.
 	first.stop()
 	first.log = &harness.Output{}
@@ -284,6 +297,68 @@ func TestDrillLeavesTheFirstSiteAlone(t *testing.T) {
 	_, err = connect(t, first.addr, client.Options{}).Append(t.Context(), nil, []byte("v"))
 	require.NoError(t, err)
 	first.awaitBackup()
+}
+
+// The only voter has lost its disk, and was restarted. It accepts connections, but the standby has the only log.
+func TestDrillNeedsALeader(t *testing.T) {
+	t.Parallel()
+	join := false
+	first, standby := startSites(t, func(o *MemberOptions) { o.Join = o.Join || join })
+	first.stop()
+	standby.awaitSilence()
+	first.dir, join = filepath.Join(t.TempDir(), "empty"), true
+	first.start()
+	standby.eventually("a connection", func() error {
+		if !standby.Status().Standby.ReachesCluster {
+			return errors.New("there is none")
+		}
+		return nil
+	})
+	_, err := standby.promote(client.Options{}, api.PromoteRequest{Mode: api.ModeDrill})
+	require.ErrorContains(t, err, "leave out --drill in a real disaster")
+	_, err = standby.promote(client.Options{}, takeover)
+	require.ErrorContains(t, err, "if they have lost their data, stop them")
+}
+
+// The bucket is not mounted during the promotion, and the operator declares it lost. Then it comes back.
+func TestMarkIsWrittenWhenTheOldBackupReturns(t *testing.T) {
+	t.Parallel()
+	for _, asFormer := range []bool{false, true} {
+		t.Run(fmt.Sprint("as a former bucket: ", asFormer), func(t *testing.T) {
+			t.Parallel()
+			mount, elsewhere := t.TempDir(), t.TempDir()
+			backup := replication.Backup{Bucket: bucket.Dir{Path: mount}, Interval: 200 * time.Millisecond}
+			first, standby := startSites(t, func(o *MemberOptions) { o.Backup = backup })
+			first.awaitBackup()
+			oldCluster := first.Status().Cluster.ID
+			first.stop()
+			require.NoError(t, os.Rename(mount, elsewhere+"/bucket"))
+			require.NoError(t, os.Mkdir(mount, 0o700))
+			standby.awaitSilence()
+			_, err := standby.promote(client.Options{}, takeover)
+			require.NoError(t, err)
+			require.True(t, standby.Status().Promotion.MarkPending)
+			standby.eventually("the claim", func() error {
+				admin := connect(t, standby.addr, client.Options{})
+				_, err := client.Call(t.Context(), admin, api.ClaimBucket, api.BucketClaim{})
+				return err
+			})
+
+			returned := elsewhere + "/bucket"
+			if asFormer {
+				standby.stop()
+				backup.FormerBuckets = []bucket.Bucket{bucket.Dir{Path: returned}}
+				standby.start()
+			} else {
+				require.NoError(t, os.CopyFS(mount, os.DirFS(returned)))
+				returned = mount
+			}
+			standby.eventually("the mark", func() error {
+				_, err := os.Stat(filepath.Join(returned, "writer", oldCluster, "promoted"))
+				return err
+			})
+		})
+	}
 }
 
 func TestStandbyWithShorterRetentionCannotTakeOver(t *testing.T) {

@@ -71,10 +71,13 @@ func (c *Cluster) standbyKeepsUp(id uint16) bool {
 	})
 }
 
-// OnlyStandbysRespond reports whether all statuses come from standbys. They cannot tell a lost first site from a broken
-// link, so it is unknown whether the cluster accepts appends.
+// OnlyStandbysRespond reports whether all statuses come from standbys, or from nodes that have no log yet. Standbys
+// cannot tell a lost first site from a broken link, so it is unknown whether the cluster accepts appends.
 func (c *Cluster) OnlyStandbysRespond() bool {
-	otherResponds := slices.ContainsFunc(c.Nodes, func(n Node) bool { return n.Status != nil && !c.IsStandby(n.ID) })
+	otherResponds := slices.ContainsFunc(c.Nodes, func(n Node) bool {
+		isMember := n.Status != nil && n.Status.Role != api.RoleWaiting && n.Status.Role != api.RoleJoining
+		return isMember && !c.IsStandby(n.ID)
+	})
 	return len(c.Standbys()) > 0 && !otherResponds
 }
 

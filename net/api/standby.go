@@ -23,8 +23,8 @@ var (
 const (
 	// ModeTakeover replaces the standby's cluster, whose nodes stop when they learn of it.
 	ModeTakeover = "takeover"
-	// ModeDrill leaves that cluster running. The new one refuses records and Kafka's protocol, so that no client can
-	// mistake it for the real one.
+	// ModeDrill leaves that cluster running. The new one refuses records, changes and Kafka's protocol, so that no
+	// client can mistake it for the real one.
 	ModeDrill = "drill"
 	// ModeWritableDrill is like ModeDrill, but serves all requests.
 	ModeWritableDrill = "writable-drill"

@@ -13,7 +13,7 @@ import (
 // maxPromotions is the number of promotions that a log remembers.
 const maxPromotions = 16
 
-// ErrDrill is the error for records that are sent to a cluster that a read-only drill has formed.
+// ErrDrill is the error for records and changes that are sent to a cluster that a read-only drill has formed.
 var ErrDrill = errors.New(
 	"this cluster is a read-only disaster recovery drill: remove its address from the client's bootstrap servers")
 
@@ -25,7 +25,7 @@ const (
 	// Takeover replaces the former cluster, whose nodes stop when they learn of it.
 	Takeover PromotionMode = iota
 	// Drill leaves the former cluster running. A client could mistake the new one for the real cluster, so it refuses
-	// records for users' topics.
+	// records for users' topics, and the server refuses all other changes.
 	Drill
 	// WritableDrill is like Drill, but accepts records.
 	WritableDrill

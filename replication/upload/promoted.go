@@ -110,13 +110,17 @@ func (u *Uploader) checkNotReplaced(ctx context.Context, cluster repository.Clus
 }
 
 // checkNoRivalPromotion returns a [*ReplacedError] if a takeover has formed this cluster, but the mark names another
-// standby of the same former cluster. If two were promoted, the one in the mark continues.
+// standby of the same former cluster. If two were promoted, the one in the mark continues. If there is no mark any
+// more, or not yet, it calls markLate.
 func (u *Uploader) checkNoRivalPromotion(ctx context.Context) error {
 	own, wasPromoted := u.opts.Node.Catalog().Promotion()
 	if !wasPromoted || own.Mode != catalog.Takeover {
 		return nil
 	}
 	err := CheckNotReplaced(ctx, u.opts.Bucket, own.Former)
+	if err == nil && u.bucketState().Used() {
+		return markLate(ctx, u.opts.Bucket, own)
+	}
 	rival, isMarked := err.(*ReplacedError)
 	switch {
 	case errors.Is(err, repository.ErrDamaged), isMarked && rival.Cluster == own.Cluster:
@@ -139,7 +143,13 @@ func (u *Uploader) checkNoRivalPromotion(ctx context.Context) error {
 // share is not mounted. An operator can overrule that, which is what confirmed means.
 func (u *Uploader) markReplacedCluster(ctx context.Context, confirmed bool) error {
 	p, wasPromoted := u.opts.Node.Catalog().Promotion()
-	if !wasPromoted || u.bucketState().Used() {
+	if !wasPromoted {
+		return nil
+	}
+	if u.bucketState().Used() {
+		for _, b := range u.opts.FormerBuckets {
+			_ = markLate(ctx, b, p) // a former bucket that is lost must not stop the backup
+		}
 		return nil
 	}
 	description, _ := json.Marshal(p) // cannot fail: it has only numbers
@@ -165,6 +175,23 @@ func (u *Uploader) markReplacedCluster(ctx context.Context, confirmed bool) erro
 		return ErrWrongBucket
 	}
 	return nil
+}
+
+// markLate writes the mark of the promotion p if the configured bucket b has the replaced cluster's backup, but no
+// mark. That happens if an operator has declared the backup lost, and it has come back.
+func markLate(ctx context.Context, b bucket.Bucket, p catalog.Promotion) error {
+	if p.Mode != catalog.Takeover {
+		return nil
+	}
+	former, cluster := RepositoryOf(b, p.Former), repository.Cluster(p.Former)
+	if owned, err := repository.IsAcquiredBy(ctx, former, cluster); !owned {
+		return err
+	}
+	if marked, err := repository.Exists(ctx, former, repository.MarkKey(cluster)); marked || err != nil {
+		return err
+	}
+	description, _ := json.Marshal(p) // cannot fail: it has only numbers
+	return repository.WriteMark(ctx, former, cluster, description)
 }
 
 // Readable returns a bucket whose Get finds a tiered object in any of the buckets that the cluster of a log uses at the

@@ -178,6 +178,9 @@ func (r *rebuilder) leftovers(ctx context.Context, dir string, o leftoverOptions
 			rebuild.ErrDamaged, src.Damage[0], cluster.SupersededFile)
 	}
 	r.printSource(src)
+	if err := checkHasTopic(src, o.topic); err != nil {
+		return err
+	}
 	fork, err := r.findFork(ctx, src, promotion, o)
 	if err != nil {
 		return err
@@ -188,6 +191,19 @@ func (r *rebuilder) leftovers(ctx context.Context, dir string, o leftoverOptions
 	}
 	r.report = report
 	return exported.Flush()
+}
+
+// checkHasTopic returns an error unless name is empty or a topic of src, so that a typo does not look like a topic
+// without leftovers.
+func checkHasTopic(src *rebuild.Source, name string) error {
+	topics, err := src.Topics()
+	if err != nil {
+		return err
+	}
+	if name != "" && !slices.ContainsFunc(topics, func(t rebuild.Topic) bool { return t.Name == name }) {
+		return fmt.Errorf("--topic %q: this log has no such topic; leave out the flag to list all leftovers", name)
+	}
+	return nil
 }
 
 // findPromotion returns the promotion that has stopped the node with the log in dir, or nil with --from-offset.

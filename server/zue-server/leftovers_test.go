@@ -166,6 +166,8 @@ func TestLeftovers(t *testing.T) {
 	check(s.dir, "--from-offset", fmt.Sprint(fork))
 	require.True(t, leftoversOf(t, s.dir).Exact)
 	require.Contains(t, fails(t, "leftovers", s.dir, "--from-offset=1000"), "cannot show what the new cluster is missing")
+	require.Contains(t, fails(t, "leftovers", s.dir, "--export", "--topic=typo"), "has no such topic")
+	require.Contains(t, succeeds(t, "restore", s.dir, t.TempDir()), "permissions that were revoked since")
 	require.Contains(t, refused(t, exitUsage, "leftovers", s.dir, "--export", "--topic=__zue_users"), "internal")
 
 	text := succeeds(t, "rejoin", s.dir)

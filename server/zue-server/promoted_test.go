@@ -2,6 +2,7 @@ package main
 
 import (
 	"errors"
+	"fmt"
 	"io/fs"
 	"math/rand/v2"
 	"os"
@@ -61,7 +62,15 @@ func TestBucketAfterPromotion(t *testing.T) {
 
 	t.Run("a mistaken promotion", func(t *testing.T) {
 		mark := filesWith(t, top+"/writer/*/promoted", "former")[0]
-		require.Contains(t, succeeds(t, "stay-separate", s.dir), "Delete the object file://"+mark+",")
+		require.Contains(t, succeeds(t, "stay-separate", s.dir), `delete the object that "zue-client status" names`)
+		old := startIn(t, s.dir, top)
+		harness.Eventually(t, "the name of the mark", func() error {
+			if st := old.member.Status(); !strings.Contains(fmt.Sprint(st.Warnings, *st.Bucket), "the object "+mark) {
+				return fmt.Errorf("%v, %+v", st.Warnings, st.Bucket)
+			}
+			return nil
+		})
+		old.stop()
 	})
 
 	// hide removes the tiered object at offset 0 from a repository, until the test ends.

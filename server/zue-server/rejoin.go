@@ -1,7 +1,6 @@
 package main
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"os"
@@ -12,7 +11,6 @@ import (
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/server"
 	"github.com/zue-log/zue/server/internal/cluster"
-	"github.com/zue-log/zue/storage/repository"
 )
 
 func rejoinCommand() *cobra.Command {
@@ -69,14 +67,14 @@ It also lets a server continue after a standby was promoted by mistake. Stop the
 
 // staySeparate implements "zue-server stay-separate": it lets a server keep its own log although an earlier cluster has
 // used its address or its bucket.
-func (r *rebuilder) staySeparate(ctx context.Context, dirs []string) error {
+func (r *rebuilder) staySeparate(_ context.Context, dirs []string) error {
 	refusal, _ := cluster.ReadRefusal(dirs[0]) // StaySeparate reports the error, and deletes the file
 	if err := server.StaySeparate(dirs[0]); err != nil {
 		return err
 	}
 	r.result.Changed = true
 	if refusal != nil && refusal.Promotion != nil {
-		r.printUndoOfPromotion(ctx, dirs[0], refusal.Promotion)
+		r.printUndoOfPromotion(dirs[0], refusal.Promotion)
 		return nil
 	}
 	fmt.Fprintln(r.out, "Done: start the server again. If the earlier cluster still runs, "+
@@ -86,16 +84,14 @@ func (r *rebuilder) staySeparate(ctx context.Context, dirs []string) error {
 
 // printUndoOfPromotion tells the operator what else is needed for the cluster of the log in dir to continue after the
 // mistaken promotion p.
-func (r *rebuilder) printUndoOfPromotion(ctx context.Context, dir string, p *catalog.Promotion) {
+func (r *rebuilder) printUndoOfPromotion(dir string, p *catalog.Promotion) {
 	fmt.Fprintf(r.out, `Done: this node ignores the promotion. Before you start it again:
 - Stop cluster %016x for good. The records that it has accepted are only in its own log.
 - Run stay-separate on each other node that has stopped because of the promotion.
 `, p.Cluster)
 	name, _ := os.ReadFile(filepath.Join(dir, server.BucketFile)) // a node without a bucket has no such file
 	if p.HadBucket || len(name) > 0 {
-		backup := cmp.Or(backupURL(ctx, string(name), p.Former), "<bucket>")
-		fmt.Fprintf(r.out, "- Delete the object %s/%s, or uploads and tiering stay paused.\n",
-			backup, repository.MarkKey(repository.Cluster(p.Former)))
+		fmt.Fprintln(r.out, `Uploads and tiering stay paused until you delete the object that "zue-client status" names.`)
 	}
 	fmt.Fprintln(r.out, `Then remove the promoted node with "zue-client cluster remove", `+
 		"and add it again with an empty data directory.")

@@ -14,6 +14,7 @@ import (
 	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/replication/rebuild"
+	"github.com/zue-log/zue/server/internal/cluster"
 	"github.com/zue-log/zue/storage/vfs"
 )
 
@@ -149,6 +150,11 @@ func (r *rebuilder) restoreFiles(
 	}
 	r.listTiered(ctx, src)
 	r.printSource(src)
+	if refusal, _ := cluster.ReadRefusal(source); refusal != nil && refusal.Promotion != nil {
+		r.warn(fmt.Sprintf("a promoted standby has replaced this log's cluster with cluster %016x; this log still has "+
+			"the users and permissions that were revoked since, and the folders cluster-* in its bucket belong to "+
+			"the new cluster", refusal.Cluster))
+	}
 	if err := r.restoreUsers(ctx, src, nil); err != nil {
 		return nil, core.Identity{}, err
 	}

@@ -216,6 +216,15 @@ func (c *Caller) ReadReplica(rack string) uint16 { return uint16(c.broker.Cluste
 // CheckMember returns an error if this node was removed from its cluster.
 func (c *Caller) CheckMember() error { return c.broker.Cluster.CheckMember() }
 
+// CheckNotDrill returns an error if the cluster is a read-only disaster recovery drill. Such a cluster refuses all
+// changes, because a client that has reached it by mistake would think that the real cluster has made them.
+func (c *Caller) CheckNotDrill() error {
+	if p, _ := c.broker.Node.Catalog().Promotion(); p.Mode == catalog.Drill {
+		return c.broker.Error(catalog.ErrDrill)
+	}
+	return nil
+}
+
 // checkMaySeeStatus returns an error unless the caller may see a part of the status, as every user may.
 func (c *Caller) checkMaySeeStatus() error {
 	// c.Err is also set if the node is too far behind to determine permissions. Operators need the status of such a
@@ -371,7 +380,7 @@ var errorMappings = []errorMapping{
 	{partition.ErrBucket, errcode.BucketUnavailable},
 	{storage.ErrBusy, errcode.Overloaded},
 	{storage.ErrOutdated, errcode.Overloaded},
-	{catalog.ErrDrill, errcode.TopicForbidden},
+	{catalog.ErrDrill, errcode.ChangeRefused},
 	{catalog.ErrUnknownProducer, errcode.UnknownProducer},
 	{catalog.ErrFenced, errcode.ProducerFenced},
 	// This kind makes the client retry. The coordinator has accepted the batch, and will check the retry again.

@@ -92,6 +92,11 @@ func (op *Operation) Invoke(c *Caller, encoded []byte) ([]byte, error) {
 			return nil, err
 		}
 	}
+	if op.Changes() {
+		if err := c.CheckNotDrill(); err != nil {
+			return nil, err
+		}
+	}
 	result, err := op.fromClient(c, encoded)
 	if err != nil {
 		return nil, err

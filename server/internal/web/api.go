@@ -209,13 +209,13 @@ func prepare(ctx huma.Context, next func(huma.Context)) {
 	next(ctx)
 }
 
-// checkWritable returns an error if the HTTP API is read-only.
+// checkWritable returns an error if the HTTP API or the whole cluster is read-only.
 func (x *session) checkWritable() error {
 	if x.server.options.ReadOnly {
 		return errcode.New(errcode.ClusterForbidden,
 			"this server allows no changes over HTTP, because it runs with --console read-only")
 	}
-	return nil
+	return x.caller.CheckNotDrill()
 }
 
 // staleHeader marks a response from a node that could not confirm that its data is current.

@@ -96,7 +96,7 @@ func (s *Server) describeCluster(x *session, q *clusterQuery) (c cluster, err er
 	}
 	c.Now = time.Now().UnixMilli()
 	c.User = x.Identity.Name
-	c.ReadOnly = s.options.ReadOnly
+	c.ReadOnly = x.checkWritable() != nil
 	c.assessHealth()
 	return c, nil
 }

@@ -133,9 +133,10 @@ With --drill, the first site keeps running. The standby leaves it all the same, 
 	})
 	cmd.Flags().BoolVar(&drill, "drill", false, "rehearse beside the running first site, and do not stop it")
 	cmd.Flags().BoolVar(&writable, "writable", false,
-		"let the drill accept records and Kafka's clients; no real client may have this node's address")
+		"let the drill accept changes and Kafka's clients; no real client may have this node's address")
 	cmd.Flags().BoolVar(&force, "force", false,
-		"promote although another standby or the bucket may have newer records; with --drill, without the first site")
+		"promote although the bucket is lost, or it or another standby may have newer records; "+
+			"with --drill, without the first site")
 	cli.AddYes(cmd, &yes)
 	return cmd
 }
@@ -154,11 +155,11 @@ func (a *app) promote(ctx context.Context, s cli.Server, request api.PromoteRequ
 		return errors.New(node.NoResponse())
 	case node.Status.Role == api.RoleAlone && node.Status.Promotion != nil && node.Status.Promotion.Mode == request.Mode:
 		return a.printPromoted(node.Status) // an earlier run was interrupted
-	case node.Status.Standby == nil:
-		return fmt.Errorf("node %d is not a standby: if it is a voter whose majority is lost for good, "+
-			`stop it, and run "zue-server recover"`, request.Node)
 	}
 	s.Nodes = []string{node.Dialed}
+	if node.Status.Standby == nil {
+		return a.explainNoStandby(ctx, s, node.Status, request)
+	}
 	if request.Mode == api.ModeTakeover {
 		if objection := poll.againstTakeover(node.Status, request.Force); objection != "" {
 			return fmt.Errorf("node %d was not promoted: %s", request.Node, objection)
@@ -187,6 +188,22 @@ func (a *app) promote(ctx context.Context, s cli.Server, request api.PromoteRequ
 	return a.awaitPromotion(ctx, node.Dialed, node.Status)
 }
 
+// explainNoStandby returns the error for a request to promote the only node of s, whose status st shows no standby.
+func (a *app) explainNoStandby(ctx context.Context, s cli.Server, st *api.Status, request api.PromoteRequest) error {
+	if st.Promotion != nil && st.Promotion.Mode != api.ModeTakeover {
+		return fmt.Errorf("node %d was used for a drill, and cannot take over: promote another standby; if there is "+
+			`none, stop the node and the first site, and run "zue-server restore <data_dir> <new_data_dir>"`,
+			request.Node)
+	}
+	// Only administrators see the whole status.
+	request.DryRun = true
+	if _, err := a.callPromote(ctx, s, request); cli.IsCode(err, wire.CodeForbidden) {
+		return err
+	}
+	return fmt.Errorf("node %d is not a standby: if it is a voter whose majority is lost for good, "+
+		`stop it, and run "zue-server recover"`, request.Node)
+}
+
 // againstTakeover returns a reason not to let the standby with this status replace its cluster, or "".
 func (poll *statusPoll) againstTakeover(standby *api.Status, force bool) string {
 	// A leader that is cut off from its majority steps down by itself.
@@ -203,9 +220,16 @@ func (poll *statusPoll) againstTakeover(standby *api.Status, force bool) string 
 				"still works: pass the cluster secret in --key-file", n.ID)
 		}
 	}
+	if force {
+		return ""
+	}
+	if b := standby.Bucket; b != nil && b.Differs {
+		return fmt.Sprintf("%s does not have the cluster's backup, so tiered records could not be read, and the old "+
+			"nodes could not learn of the promotion there: correct the node's --bucket, or mount it; "+
+			"if the bucket is lost, pass --force", b.Location)
+	}
 	for _, n := range poll.Nodes {
 		switch {
-		case force:
 		case n.Status == nil && slices.Contains(standby.Cluster.Standbys, n.ID) && !n.IsDrill():
 			return fmt.Sprintf("standby %d does not respond, so it may have newer records: start it, "+
 				"or make sure that nobody has promoted it, and pass --force", n.ID)

@@ -62,6 +62,10 @@ func TestStatusAtStandbyThatIsCutOff(t *testing.T) {
 	// A standby that has just started still gives a leader time to get in touch.
 	own.ReachesCluster, poll.Node(4).Status.Cluster.Leader = true, 0
 	require.Contains(t, fmt.Sprint(poll.Warnings()), "cluster promote")
+
+	// A voter that has restarted with an empty disk is of no use.
+	poll.Nodes[0] = health.Node{ID: 1, Status: &api.Status{Role: api.RoleJoining, Cluster: &api.ClusterStatus{Node: 1}}}
+	require.Contains(t, fmt.Sprint(poll.Warnings()), "cluster promote")
 }
 
 // Each problem of a standby gets one finding, and none is a reason not to stop a node.
@@ -154,6 +158,15 @@ func TestExaminePromotion(t *testing.T) {
 	require.Contains(t, fmt.Sprint(poll.Problems()), "is the only node with the log")
 	poll.Leader.Promotion.Mode = api.ModeDrill
 	require.Empty(t, poll.Problems(), "a drill needs no second node")
+}
+
+func TestTakeoverWithAnotherBucketNeedsForce(t *testing.T) {
+	t.Parallel()
+	poll := withStandby()
+	own := poll.Node(4).Status
+	poll.Leader, own.Bucket = nil, &api.BucketStatus{Location: "/mnt/zue", Differs: true}
+	require.Contains(t, poll.againstTakeover(own, false), "/mnt/zue")
+	require.Empty(t, poll.againstTakeover(own, true))
 }
 
 func TestObjectionsToTakeover(t *testing.T) {
