@@ -254,7 +254,7 @@ func (in *instance) pruneKeptLogs() {
 	for limit.Sleep(in.broker.Limits.Stopping, pruneInterval) == nil {
 		st := in.cluster.Observation()
 		current := core.CompleteLog{Cluster: st.Cluster, CommitIndex: st.Complete.CommitIndex}
-		terms := in.node.Catalog().Terms()
+		terms := in.node.Catalog().Lineage().Terms
 		err := rebuild.PruneKept(vfs.OS{}, in.member.opts.Dir, current, terms)
 		if p, promoted := in.node.Catalog().Promotion(); promoted && err == nil {
 			former := core.CompleteLog{Cluster: p.Former, CommitIndex: p.CommitIndex}

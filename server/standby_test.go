@@ -507,7 +507,7 @@ func TestKeptLogIsDeletedOnlyIfTheClusterHasContinuedIt(t *testing.T) {
 			_, err := admin.Append(t.Context(), nil, []byte("acknowledged"))
 			require.NoError(t, err)
 			standby.eventually("the record of the new term", func() error {
-				if len(standby.instance().node.Catalog().Terms()) < 2 {
+				if len(standby.instance().node.Catalog().Lineage().Terms) < 2 {
 					return errors.New("it has not arrived")
 				}
 				return nil

@@ -111,11 +111,17 @@ func (t *promotionTable) checkpoint(d *checkpointDraft) { d.promotions = *t.late
 // checkpointBytes returns 0, because the list is too small to matter for the size of a checkpoint.
 func (t *promotionTable) checkpointBytes() int { return 0 }
 
-// Promotions returns the most recent promotions of the log. The list may be empty while the catalog is still loading.
-func (r *Reader) Promotions() Promotions {
+// Lineage describes the most recent promotions and terms through which a log has passed.
+type Lineage struct {
+	Promotions Promotions
+	Terms      Terms
+}
+
+// Lineage returns the lineage of the committed entries. It may be incomplete while the catalog is still loading.
+func (r *Reader) Lineage() Lineage {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
-	return r.promotions.committed
+	return Lineage{Promotions: r.promotions.committed, Terms: r.terms.committed}
 }
 
 // Promotion returns the promotion that has formed the current cluster, or false if it was formed in another way.

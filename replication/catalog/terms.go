@@ -95,11 +95,3 @@ func (c *Catalog) HasRecordedTerm(number uint64) bool {
 	all := *c.terms.latest()
 	return len(all) > 0 && all[len(all)-1].Number == number
 }
-
-// Terms returns the terms that committed entries have recorded. The list may be incomplete while the catalog is still
-// loading.
-func (r *Reader) Terms() Terms {
-	r.mu.RLock()
-	defer r.mu.RUnlock()
-	return r.terms.committed
-}

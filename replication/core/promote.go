@@ -66,7 +66,7 @@ func completeLog(st *state, cleaned watermark.State, topics *catalog.Reader, com
 	upToMillis, _ := topics.Clock().Time()
 	return CompleteLog{
 		Cluster: st.cluster, CommitIndex: commitIndex, UpToMillis: max(upToMillis, 0),
-		TermID: topics.Terms().IDAt(commitIndex),
+		TermID: topics.Lineage().Terms.IDAt(commitIndex),
 	}
 }
 

@@ -84,7 +84,7 @@ func (s *Source) Objects(listings ...repository.TieredSizes) (count int, bytes i
 }
 
 // Promotions returns the promotions of standbys through which the log has passed.
-func (s *Source) Promotions() catalog.Promotions { return s.catalog.Reader().Promotions() }
+func (s *Source) Promotions() catalog.Promotions { return s.catalog.Reader().Lineage().Promotions }
 
 // Importing returns the topics whose import is not finished in the new log.
 func (s *Source) Importing() (names []string) {

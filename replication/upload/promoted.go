@@ -51,7 +51,7 @@ func RepositoryOf(b bucket.Bucket, cluster uint64) bucket.Bucket {
 // ones if the log has passed through a promotion: each promoted cluster has its own folder, and the folders of the
 // earlier clusters count as former buckets.
 func (c Config) For(topics *catalog.Reader) Config {
-	cluster, promotions := topics.Cluster(), topics.Promotions()
+	cluster, promotions := topics.Cluster(), topics.Lineage().Promotions
 	configured := c.FormerBuckets
 	if core.IsPromoted(cluster) {
 		configured = c.Buckets()

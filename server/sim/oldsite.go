@@ -180,7 +180,7 @@ func (w *world) checkOldSiteIsFenced() {
 	}
 	defer func() { o.stopped = true }()
 	for _, n := range w.nodes {
-		if p, _ := n.core.Catalog().Promotions().Replacing(o.promotion.Former); p != o.promotion {
+		if p, _ := n.core.Catalog().Lineage().Promotions.Replacing(o.promotion.Former); p != o.promotion {
 			w.failRun("node %d would tell the old site %+v instead of %+v", n.id, p, o.promotion)
 		}
 	}

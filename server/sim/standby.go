@@ -171,7 +171,7 @@ func (n *node) tickStandby() {
 	}
 	s := n.core.Status()
 	current := core.CompleteLog{Cluster: s.Cluster, CommitIndex: s.Complete.CommitIndex}
-	if err := rebuild.PruneKept(n.disk, dir, current, n.core.Catalog().Terms()); err != nil && !n.diskFailed {
+	if err := rebuild.PruneKept(n.disk, dir, current, n.core.Catalog().Lineage().Terms); err != nil && !n.diskFailed {
 		n.failRun("node %d: delete a kept log: %v", n.id, err)
 	}
 }

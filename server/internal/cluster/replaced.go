@@ -20,7 +20,7 @@ import (
 // noticeOfPromotion returns the refusal for a node of a cluster that this one has replaced, or nil.
 func (c *Cluster) noticeOfPromotion(hello wire.PeerHello) error {
 	topics := c.node.Catalog()
-	p, replaced := topics.Promotions().Replacing(hello.Cluster)
+	p, replaced := topics.Lineage().Promotions.Replacing(hello.Cluster)
 	if !replaced {
 		return nil
 	}
