@@ -152,8 +152,8 @@ func (in *instance) checkNoVoterRefuses(st *core.Status, anonymous bool) error {
 }
 
 // checkBucketAllowsTakeover returns an error if the bucket shows that another standby was promoted. Unless force is
-// set, it also does so if the bucket has records that this node is missing. The first site may then be running behind a
-// broken link, and the mark would stop it.
+// set, it also does so if this is not the cluster's bucket, or if it has records that this node is missing. The first
+// site may then be running behind a broken link, and the mark would stop it.
 func (in *instance) checkBucketAllowsTakeover(st *core.Status, kept core.CompleteLog, force bool) error {
 	b := in.member.opts.Backup.Bucket
 	if b == nil {
@@ -167,10 +167,23 @@ func (in *instance) checkBucketAllowsTakeover(st *core.Status, kept core.Complet
 				"if it is gone for good, delete the object %s", replaced.Cluster, replaced.Mark)
 			return nil
 		}
+		if force {
+			return nil
+		}
 		backup := upload.RepositoryOf(b, st.Cluster)
+		owned, err := repository.IsAcquiredBy(ctx, backup, repository.Cluster(st.Cluster))
+		if err != nil {
+			return err
+		}
+		if !owned && in.node.Catalog().BucketState().Used() {
+			objection = fmt.Errorf("%s does not have the cluster's backup, so tiered records could not be read, and "+
+				"the old nodes could not learn of the promotion there: correct the node's --bucket, or mount it; "+
+				"if the bucket is lost, pass --force", backup)
+			return nil
+		}
 		end, err := repository.FindRestorableEnd(ctx, backup, repository.Cluster(st.Cluster))
 		hasMore := end.Offset > st.EndOffset || kept.CommitIndex > 0 && end.Index > kept.CommitIndex
-		if hasMore && !force {
+		if hasMore {
 			objection = fmt.Errorf("the backup in %s ends at global offset %d, and has records that this node is "+
 				"missing. Make sure that the first site is not running any more, and pass --force; "+
 				`"zue-server leftovers" can export those records later`, backup, end.Offset)
@@ -253,7 +266,8 @@ func (in *instance) pruneKeptLogs() {
 	failing := broker.Episode{Began: "cannot delete a standby's old log", Ended: "the standby's old log is deleted"}
 	for limit.Sleep(in.broker.Limits.Stopping, pruneInterval) == nil {
 		st := in.cluster.Observation()
-		current := core.CompleteLog{Cluster: st.Cluster, CommitIndex: st.Complete.CommitIndex}
+		current := st.Complete
+		current.Cluster = st.Cluster
 		terms := in.node.Catalog().Lineage().Terms
 		err := rebuild.PruneKept(vfs.OS{}, in.member.opts.Dir, current, terms)
 		if p, promoted := in.node.Catalog().Promotion(); promoted && err == nil {

@@ -288,6 +288,7 @@ func TestDrillLeavesTheFirstSiteAlone(t *testing.T) {
 		require.GreaterOrEqual(t, status, http.StatusBadRequest, route)
 		require.Contains(t, string(response), "drill", route)
 	}
+	a.want(http.StatusOK, "POST /v1/subjects/a-value/versions", `{"schema":"\"int\"","dry_run":true}`)
 
 	// At its start, a node looks for the mark, and dials the others.
 	first.stop()
@@ -330,12 +331,20 @@ func TestMarkIsWrittenWhenTheOldBackupReturns(t *testing.T) {
 			backup := replication.Backup{Bucket: bucket.Dir{Path: mount}, Interval: 200 * time.Millisecond}
 			first, standby := startSites(t, func(o *MemberOptions) { o.Backup = backup })
 			first.awaitBackup()
+			standby.eventually("the claim in the standby's log", func() error {
+				if !standby.instance().node.Catalog().BucketState().Used() {
+					return errors.New("it has not arrived")
+				}
+				return nil
+			})
 			oldCluster := first.Status().Cluster.ID
 			first.stop()
 			require.NoError(t, os.Rename(mount, elsewhere+"/bucket"))
 			require.NoError(t, os.Mkdir(mount, 0o700))
 			standby.awaitSilence()
 			_, err := standby.promote(client.Options{}, takeover)
+			require.ErrorContains(t, err, "does not have the cluster's backup")
+			_, err = standby.promote(client.Options{}, api.PromoteRequest{Mode: api.ModeTakeover, Force: true})
 			require.NoError(t, err)
 			require.True(t, standby.Status().Promotion.MarkPending)
 			standby.eventually("the claim", func() error {

@@ -34,7 +34,7 @@ const (
 type PromoteRequest struct {
 	Node   uint16 `json:"node" doc:"The id of the standby. A node with another id refuses the request."`
 	Mode   string `json:"mode" enum:"takeover,drill,writable-drill" doc:"A drill does not stop the standby's cluster."`
-	Force  bool   `json:"force,omitempty" doc:"Take over even if the bucket has newer records, or run a drill although the cluster cannot be reached."`
+	Force  bool   `json:"force,omitempty" doc:"Take over even if the bucket is lost or has newer records, or run a drill although the cluster cannot be reached."`
 	DryRun bool   `json:"dry_run,omitempty" doc:"Only check whether the node could be promoted."`
 }
 

@@ -331,7 +331,13 @@ func (c *Core) changeMembers(changes []*pb.ConfChangeSingle) error {
 	if c.err != nil || c.role != raft.StateLeader || c.confChangePending() || isJoint != leavesJoint {
 		return ErrChanging
 	}
-	if err := c.rawNode.ProposeConfChange(&pb.ConfChangeV2{Changes: changes}); err != nil {
+	change := &pb.ConfChangeV2{Changes: changes}
+	if !leavesJoint && c.switchingSites() {
+		// The leadership moves right after this change. Only if it has passed through a joint configuration does the old
+		// leader know that a commit by its successor needs a majority of all voters: see minCopies.
+		change.Transition = pb.ConfChangeTransitionJointImplicit.Enum()
+	}
+	if err := c.rawNode.ProposeConfChange(change); err != nil {
 		return ErrChanging
 	}
 	c.processReady()

@@ -92,7 +92,8 @@ func (c *Core) recordTerm() {
 	if !c.state.nodeList.hasStandby() || c.catalog.HasRecordedTerm(c.term) {
 		return
 	}
-	if c.err != nil || !c.leads() || !c.catalogIsCurrent() {
+	mayBeQueued := len(c.appends.queued) > 0 // by an earlier call
+	if c.err != nil || !c.leads() || !c.catalogIsCurrent() || mayBeQueued {
 		return
 	}
 	term := catalog.Term{Number: c.term, FirstIndex: c.termFirstIndex, ID: max(c.cfg.Rand.Uint64(), 1)}

@@ -346,3 +346,25 @@ func TestPromotionSurvivesPowerFailureAtEachStep(t *testing.T) {
 		}
 	}
 }
+
+// In the middle of a switch to one standby, the cluster has four voters. The leader must know that three of them have
+// an entry that its successor has committed.
+func TestSwitchToOneNodeFailsNoAppend(t *testing.T) {
+	h := startSites(t, 1)
+	require.NoError(t, h.led.core.Switch(4))
+	for s := h.led.core.Status(); len(s.Voters) < 4 || len(s.Outgoing) > 0; s = h.led.core.Status() {
+		h.tick(nil, 1)
+	}
+	for _, n := range h.nodes[:3] {
+		n.held = true
+	}
+	a := h.led.do(values("slow"))
+	h.tick(nil, 1)
+	require.NotEqual(t, core.RoleLeader, h.led.core.Status().Role)
+	for _, n := range h.nodes[:3] {
+		n.held = false
+	}
+	h.tick(nil, 20)
+	require.Equal(t, []core.NodeID{4}, h.voters())
+	require.NoError(t, a.Err)
+}

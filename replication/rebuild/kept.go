@@ -25,12 +25,12 @@ const (
 )
 
 // Keep moves the complete log l of a standby aside, and puts the log that build writes in its place: see [Swap]. If an
-// earlier kept log is at least as long, the next [PruneKept] deletes l.
+// earlier kept log is at least as long and as recent, the next [PruneKept] deletes l.
 func Keep(fsys vfs.FS, dir string, l core.CompleteLog, build func(dir string) error) error {
 	if err := removeObsolete(fsys, dir); err != nil {
 		return err
 	}
-	if Kept(fsys, dir, l.Cluster).CommitIndex >= l.CommitIndex {
+	if kept := Kept(fsys, dir, l.Cluster); kept.CommitIndex >= l.CommitIndex && kept.UpToMillis >= l.UpToMillis {
 		return Swap(fsys, dir, obsoletePath(dir), build)
 	}
 	return Swap(fsys, dir, KeptPath(dir, l), build)
@@ -87,22 +87,28 @@ func RestoreKept(fsys vfs.FS, dir string, l core.CompleteLog) error {
 // PruneKept deletes the kept logs of which the current log is a continuation. current describes the current log, and
 // needs only its Cluster if that log is incomplete. terms are those of its catalog.
 //
-// If the current log is long enough, but its terms do not show that it continues a kept log, a voter's disk may have
-// been rolled back. The kept log may then have the only copy of records, so it is left to the operator: see [Diverged].
+// If the current log has passed a kept log in length or in time, but its terms do not show that it continues that log,
+// a voter's disk may have been rolled back. Either log may then have the only copy of records. The kept one is left to
+// the operator, and no promotion will use it: see [Diverged].
 func PruneKept(fsys vfs.FS, dir string, current core.CompleteLog, terms catalog.Terms) error {
 	if err := removeObsolete(fsys, dir); err != nil {
 		return err
 	}
 	for _, l := range keptLogs(fsys, dir, current.Cluster) {
-		if l.CommitIndex > current.CommitIndex {
-			continue
-		}
-		// Rename it first, so that a crash cannot leave a part of a log under the name of a complete one.
-		newPath := obsoletePath(dir)
-		if isContinued := l.TermID != 0 && l.TermID == terms.IDAt(l.CommitIndex); !isContinued {
+		sameTerm := l.TermID != 0 && l.TermID == terms.IDAt(l.CommitIndex)
+		isLongEnough := current.CommitIndex >= l.CommitIndex
+		isMoreRecent := current.UpToMillis > l.UpToMillis
+		var newPath string
+		switch {
+		case sameTerm && isLongEnough:
+			newPath = obsoletePath(dir)
+		case !sameTerm && (isLongEnough || isMoreRecent):
 			description := strings.TrimPrefix(filepath.Base(KeptPath(dir, l)), "standby-")
 			newPath = filepath.Join(dir, OldDir, divergedPrefix+description)
+		default:
+			continue // the copy has not got that far yet
 		}
+		// Rename it first, so that a crash cannot leave a part of a log under the name of a complete one.
 		if err := fsys.Rename(KeptPath(dir, l), newPath); err != nil {
 			return err
 		}

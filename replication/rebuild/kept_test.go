@@ -100,3 +100,28 @@ func TestPruneKeptPreservesALogThatWasNotContinued(t *testing.T) {
 		require.EqualValues(t, 9, endOffsetOf(t, disk, Diverged(disk, "data")[0]), name)
 	}
 }
+
+// A voter is rolled back while the standby copies the log again. The new log is shorter than the kept one, but newer.
+func TestShorterLogOfAnotherHistoryIsNotDiscarded(t *testing.T) {
+	kept := core.CompleteLog{Cluster: 7, CommitIndex: 9, UpToMillis: 1000, TermID: 0xa}
+	prefix := core.CompleteLog{Cluster: 7, CommitIndex: 3, UpToMillis: 500, TermID: 0xb}
+	newer := core.CompleteLog{Cluster: 7, CommitIndex: 3, UpToMillis: 2000, TermID: 0xb}
+	terms := catalog.Terms{{Number: 1, FirstIndex: 1, ID: 0xb}}
+	start := func() vfs.FS {
+		disk := vfs.NewMem()
+		require.NoError(t, logWith(disk, 9)("data"))
+		require.NoError(t, Keep(disk, "data", kept, logWith(disk, 3)))
+		return disk
+	}
+
+	disk := start()
+	require.NoError(t, PruneKept(disk, "data", prefix, terms))
+	require.Equal(t, kept, Kept(disk, "data", 7))
+	require.NoError(t, PruneKept(disk, "data", newer, terms))
+	require.Zero(t, Kept(disk, "data", 7), "a promotion would discard the current log in favor of the kept one")
+	require.Len(t, Diverged(disk, "data"), 1)
+
+	disk = start()
+	require.NoError(t, Keep(disk, "data", newer, logWith(disk, 0)))
+	require.EqualValues(t, 3, endOffsetOf(t, disk, KeptPath("data", newer)))
+}

@@ -119,7 +119,7 @@ func (u *Uploader) checkNoRivalPromotion(ctx context.Context) error {
 	}
 	err := CheckNotReplaced(ctx, u.opts.Bucket, own.Former)
 	if err == nil && u.bucketState().Used() {
-		return markLate(ctx, u.opts.Bucket, own)
+		markLate(ctx, u.opts.Bucket, own)
 	}
 	rival, isMarked := err.(*ReplacedError)
 	switch {
@@ -148,7 +148,7 @@ func (u *Uploader) markReplacedCluster(ctx context.Context, confirmed bool) erro
 	}
 	if u.bucketState().Used() {
 		for _, b := range u.opts.FormerBuckets {
-			_ = markLate(ctx, b, p) // a former bucket that is lost must not stop the backup
+			markLate(ctx, b, p)
 		}
 		return nil
 	}
@@ -178,20 +178,21 @@ func (u *Uploader) markReplacedCluster(ctx context.Context, confirmed bool) erro
 }
 
 // markLate writes the mark of the promotion p if the configured bucket b has the replaced cluster's backup, but no
-// mark. That happens if an operator has declared the backup lost, and it has come back.
-func markLate(ctx context.Context, b bucket.Bucket, p catalog.Promotion) error {
+// mark. That happens if an operator has declared the backup lost, and it has come back. Errors are ignored, because a
+// lost or read-only location must not stop this cluster's own backup.
+func markLate(ctx context.Context, b bucket.Bucket, p catalog.Promotion) {
 	if p.Mode != catalog.Takeover {
-		return nil
+		return
 	}
 	former, cluster := RepositoryOf(b, p.Former), repository.Cluster(p.Former)
-	if owned, err := repository.IsAcquiredBy(ctx, former, cluster); !owned {
-		return err
+	if owned, _ := repository.IsAcquiredBy(ctx, former, cluster); !owned {
+		return
 	}
 	if marked, err := repository.Exists(ctx, former, repository.MarkKey(cluster)); marked || err != nil {
-		return err
+		return
 	}
 	description, _ := json.Marshal(p) // cannot fail: it has only numbers
-	return repository.WriteMark(ctx, former, cluster, description)
+	_ = repository.WriteMark(ctx, former, cluster, description)
 }
 
 // Readable returns a bucket whose Get finds a tiered object in any of the buckets that the cluster of a log uses at the

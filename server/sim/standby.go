@@ -170,7 +170,8 @@ func (n *node) tickStandby() {
 		return
 	}
 	s := n.core.Status()
-	current := core.CompleteLog{Cluster: s.Cluster, CommitIndex: s.Complete.CommitIndex}
+	current := s.Complete
+	current.Cluster = s.Cluster
 	if err := rebuild.PruneKept(n.disk, dir, current, n.core.Catalog().Lineage().Terms); err != nil && !n.diskFailed {
 		n.failRun("node %d: delete a kept log: %v", n.id, err)
 	}

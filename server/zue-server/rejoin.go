@@ -86,9 +86,10 @@ func (r *rebuilder) staySeparate(_ context.Context, dirs []string) error {
 // mistaken promotion p.
 func (r *rebuilder) printUndoOfPromotion(dir string, p *catalog.Promotion) {
 	fmt.Fprintf(r.out, `Done: this node ignores the promotion. Before you start it again:
-- Stop cluster %016x for good. The records that it has accepted are only in its own log.
+- Stop cluster %016x for good, because it stops this cluster again whenever it runs. The records that it has
+  accepted are only in its own log: export them with "zue-server leftovers --from-offset %d".
 - Run stay-separate on each other node that has stopped because of the promotion.
-`, p.Cluster)
+`, p.Cluster, p.End.Offset)
 	name, _ := os.ReadFile(filepath.Join(dir, server.BucketFile)) // a node without a bucket has no such file
 	if p.HadBucket || len(name) > 0 {
 		fmt.Fprintln(r.out, `Uploads and tiering stay paused until you delete the object that "zue-client status" names.`)

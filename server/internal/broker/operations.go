@@ -2,6 +2,7 @@ package broker
 
 import (
 	"cmp"
+	"encoding/json"
 	"maps"
 	"reflect"
 	"slices"
@@ -92,10 +93,8 @@ func (op *Operation) Invoke(c *Caller, encoded []byte) ([]byte, error) {
 			return nil, err
 		}
 	}
-	if op.Changes() {
-		if err := c.CheckNotDrill(); err != nil {
-			return nil, err
-		}
+	if err := c.CheckNotDrill(); err != nil && op.Changes() && !isDryRun(encoded) {
+		return nil, err
 	}
 	result, err := op.fromClient(c, encoded)
 	if err != nil {
@@ -115,6 +114,12 @@ func (op *Operation) Invoke(c *Caller, encoded []byte) ([]byte, error) {
 		return nil, limit.ErrExhausted
 	}
 	return encoded, nil
+}
+
+// isDryRun reports whether a JSON argument asks to change nothing. An operation without dry runs rejects that member.
+func isDryRun(encoded []byte) bool {
+	var members map[string]json.RawMessage
+	return json.Unmarshal(encoded, &members) == nil && string(members["dry_run"]) == "true"
 }
 
 // Call runs an operation: on the leader if the operation says so, and otherwise on this node. It waits for an election

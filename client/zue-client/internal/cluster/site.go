@@ -223,11 +223,6 @@ func (poll *statusPoll) againstTakeover(standby *api.Status, force bool) string 
 	if force {
 		return ""
 	}
-	if b := standby.Bucket; b != nil && b.Differs {
-		return fmt.Sprintf("%s does not have the cluster's backup, so tiered records could not be read, and the old "+
-			"nodes could not learn of the promotion there: correct the node's --bucket, or mount it; "+
-			"if the bucket is lost, pass --force", b.Location)
-	}
 	for _, n := range poll.Nodes {
 		switch {
 		case n.Status == nil && slices.Contains(standby.Cluster.Standbys, n.ID) && !n.IsDrill():

@@ -160,15 +160,6 @@ func TestExaminePromotion(t *testing.T) {
 	require.Empty(t, poll.Problems(), "a drill needs no second node")
 }
 
-func TestTakeoverWithAnotherBucketNeedsForce(t *testing.T) {
-	t.Parallel()
-	poll := withStandby()
-	own := poll.Node(4).Status
-	poll.Leader, own.Bucket = nil, &api.BucketStatus{Location: "/mnt/zue", Differs: true}
-	require.Contains(t, poll.againstTakeover(own, false), "/mnt/zue")
-	require.Empty(t, poll.againstTakeover(own, true))
-}
-
 func TestObjectionsToTakeover(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
