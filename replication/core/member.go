@@ -392,10 +392,16 @@ func (c *Core) caughtUp(p PeerID, match uint64) bool {
 
 // fitLearners returns the learners that could vote now. They have caught up, support the log's format, and have no
 // aborted batches that look committed.
+//
+// A learner that gets no entries counts as caught up while few records are appended. So it must also have the list of
+// nodes and the entries that this leader has cleaned. Otherwise it could take itself for a standby that has to copy the
+// log again, and give up the raft id that has just got a vote.
 func (c *Core) fitLearners() (learners []PeerID) {
+	requiredIndex := max(c.state.nodeList.index, c.log.CleanedEnd().Index)
 	c.rawNode.WithProgress(func(id uint64, typ raft.ProgressType, pr tracker.Progress) {
 		p := PeerID(id)
-		if typ == raft.ProgressTypeLearner && c.caughtUp(p, pr.Match) && c.knowsLevel(p) && !c.mayHaveStaleAborts(p) {
+		hasEntries := pr.Match >= requiredIndex && c.caughtUp(p, pr.Match)
+		if typ == raft.ProgressTypeLearner && hasEntries && c.knowsLevel(p) && !c.mayHaveStaleAborts(p) {
 			learners = append(learners, p)
 		}
 	})

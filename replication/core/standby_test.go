@@ -368,3 +368,18 @@ func TestSwitchToOneNodeFailsNoAppend(t *testing.T) {
 	require.Equal(t, []core.NodeID{4}, h.voters())
 	require.NoError(t, a.Err)
 }
+
+// A standby that gets no entries counts as in sync while few records are appended. If it got a vote, it could still
+// think that it is a standby, and give up its raft id to copy the log again. The cluster could then lose its majority
+// for good.
+func TestSwitchWaitsUntilTheStandbyKnowsOfIt(t *testing.T) {
+	h := startSites(t, 1)
+	h.away.starve()
+	require.NoError(t, h.led.core.Switch(4))
+	h.tick(nil, 20)
+	require.Equal(t, []core.NodeID{1, 2, 3}, h.voters())
+
+	h.intercept = nil
+	h.tick(nil, 40)
+	require.Equal(t, []core.NodeID{4}, h.voters())
+}
