@@ -31,10 +31,8 @@ func newShell(t *testing.T) shell {
 
 func (s shell) command(script string) *exec.Cmd {
 	cmd := exec.Command("sh", "-ec", script)
-	// Bazel names the programs in these variables, about which the server would print a warning.
-	inherited := slices.DeleteFunc(os.Environ(), func(v string) bool {
-		return strings.HasPrefix(v, "ZUE_CLIENT=") || strings.HasPrefix(v, "ZUE_SERVER=")
-	})
+	// Bazel and .ci/run set variables that begin with ZUE_, about which the server would print a warning.
+	inherited := slices.DeleteFunc(os.Environ(), func(v string) bool { return strings.HasPrefix(v, "ZUE_") })
 	cmd.Dir, cmd.Env = s.dir, slices.Concat(inherited,
 		[]string{"PATH=" + s.dir + ":" + os.Getenv("PATH"), "XDG_CONFIG_HOME=" + s.dir}, s.env)
 	return cmd
