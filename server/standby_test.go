@@ -516,7 +516,8 @@ func TestKeptLogIsDeletedOnlyIfTheClusterHasContinuedIt(t *testing.T) {
 			_, err := admin.Append(t.Context(), nil, []byte("acknowledged"))
 			require.NoError(t, err)
 			standby.eventually("the record of the new term", func() error {
-				if len(standby.instance().node.Catalog().Lineage().Terms) < 2 {
+				terms := standby.instance().node.Catalog().Lineage().Terms
+				if len(terms) == 0 || terms[len(terms)-1].Number < first.instance().cluster.Observation().Term {
 					return errors.New("it has not arrived")
 				}
 				return nil

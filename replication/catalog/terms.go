@@ -8,17 +8,18 @@ import (
 	"github.com/zue-log/zue/replication/internal/field"
 )
 
-// maxTerms is the number of terms that a log remembers.
+// maxTerms is the number of term ids that a log remembers.
 const maxTerms = 100
 
 // controlTerm is the type byte of the log entry that records a [Term]. It needs StandbyLevel.
 var controlTerm = defineControl(0x1c)
 
 // Term gives one of Raft's terms a random id. The number of a term is not unique, because a voter that restarts from an
-// old copy of its disk uses the same numbers again. A leader that has standbys records its term in the log.
+// old copy of its disk uses the same numbers again. A leader that has standbys records its term in the log, and
+// records it again with a new id from time to time.
 type Term struct {
 	Number     uint64
-	FirstIndex uint64 // of the term's first entry, which precedes the entry that records the term
+	FirstIndex uint64 // of the first entry with this id; for a term's first id, that is the term's first entry
 	ID         uint64 // never 0
 }
 
@@ -37,8 +38,8 @@ func readTerm(d *field.Reader) Term {
 type Terms []Term
 
 // IDAt returns the id of the last recorded term that began at or before the entry at index, or 0 if there is none. If
-// two logs have the same id for a committed entry, they are equal up to that entry. Unlike the hash chain, this
-// comparison still works after the cleaner has removed the entry.
+// two logs have the same id for a committed entry, they are equal up to that entry, unless one leader has continued
+// twice from the same id. Unlike the hash chain, this comparison still works after the cleaner has removed the entry.
 func (l Terms) IDAt(index uint64) uint64 {
 	for _, t := range slices.Backward(l) {
 		if t.FirstIndex <= index {
@@ -90,8 +91,11 @@ func (t *termTable) checkpoint(d *checkpointDraft) { d.terms = *t.latest() }
 // checkpointBytes returns 0, because the list is too small to matter for the size of a checkpoint.
 func (t *termTable) checkpointBytes() int { return 0 }
 
-// HasRecordedTerm reports whether the last recorded term, even in an uncommitted entry, has this number.
-func (c *Catalog) HasRecordedTerm(number uint64) bool {
+// LastTerm returns the last recorded term, even if its entry is uncommitted, or zero if there is none.
+func (c *Catalog) LastTerm() Term {
 	all := *c.terms.latest()
-	return len(all) > 0 && all[len(all)-1].Number == number
+	if len(all) == 0 {
+		return Term{}
+	}
+	return all[len(all)-1]
 }

@@ -83,6 +83,7 @@ type leadership struct {
 	electedTick uint64 // tick at which this node became leader
 	// termFirstIndex is the index of the first entry that this node has appended as the leader of this term.
 	termFirstIndex uint64
+	termIDTick     uint64 // tick at which this node last recorded an id for its term
 	// leaderHeardTick is the tick at which this node last received a message from a leader.
 	leaderHeardTick     uint64
 	leaderlessSinceTick uint64 // tick since which no leader is known

@@ -7,7 +7,9 @@ import (
 	"slices"
 	"time"
 
+	"go.etcd.io/raft/v3"
 	pb "go.etcd.io/raft/v3/raftpb"
+	"go.etcd.io/raft/v3/tracker"
 
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/planted"
@@ -86,19 +88,45 @@ func (c *Core) requireStandbyLevel() error {
 	return c.catalog.Reader().Level().Require(catalog.StandbyLevel, "a standby")
 }
 
+// termIDLifetime is the time after which a leader may give its term a new id, unless Config.AwayTicks is shorter.
+const termIDLifetime = time.Minute
+
 // recordTerm lets a leader that has standbys give its term a random id. A standby that has to copy the log again can
-// then tell whether the cluster has continued its old log, or a voter's disk was rolled back.
+// then tell whether the cluster has continued its old log, or a voter was rolled back.
 func (c *Core) recordTerm() {
-	if !c.state.nodeList.hasStandby() || c.catalog.HasRecordedTerm(c.term) {
-		return
-	}
 	mayBeQueued := len(c.appends.queued) > 0 // by an earlier call
-	if c.err != nil || !c.leads() || !c.catalogIsCurrent() || mayBeQueued {
+	if !c.state.nodeList.hasStandby() || c.err != nil || !c.leads() || !c.catalogIsCurrent() || mayBeQueued {
 		return
 	}
-	term := catalog.Term{Number: c.term, FirstIndex: c.termFirstIndex, ID: max(c.cfg.Rand.Uint64(), 1)}
+	term := catalog.Term{Number: c.term, FirstIndex: c.termFirstIndex}
+	if last := c.catalog.LastTerm(); last.Number == c.term {
+		if !c.termIDIsDue(last) {
+			return
+		}
+		term.FirstIndex = c.tail.last.Index + 1
+	}
+	// A snapshot of a running machine includes the state of Rand, so the id must also depend on the log.
+	term.ID = max(c.cfg.Rand.Uint64()^c.log.LastPosition().ChainHash, 1)
+	c.termIDTick = c.ticks
 	c.propose(c.newInternalEntry(term.Encode()))
 	c.processReady() // so that the catalog has the entry
+}
+
+// termIDIsDue reports whether the leader should replace its term's id. That reveals a leader that has resumed from a
+// snapshot of its running machine, and is therefore still in the same term. All standbys must have the last id,
+// because otherwise the log would soon forget the id of a standby that is down.
+func (c *Core) termIDIsDue(last catalog.Term) bool {
+	lifetimeTicks := min(uint64(termIDLifetime/c.cfg.Tick), uint64(c.cfg.AwayTicks))
+	if c.ticks-c.termIDTick < lifetimeTicks || c.tail.last.Index <= last.FirstIndex {
+		return false
+	}
+	var haveID []PeerID
+	c.rawNode.WithProgress(func(id uint64, _ raft.ProgressType, pr tracker.Progress) {
+		if pr.Match >= last.FirstIndex {
+			haveID = append(haveID, PeerID(id))
+		}
+	})
+	return !slices.ContainsFunc(c.standbys(), func(id NodeID) bool { return !hasNode(haveID, id) })
 }
 
 // StandbyReplica describes a standby as the leader sees it.

@@ -383,3 +383,32 @@ func TestSwitchWaitsUntilTheStandbyKnowsOfIt(t *testing.T) {
 	h.tick(nil, 40)
 	require.Equal(t, []core.NodeID{4}, h.voters())
 }
+
+// A leader that resumes from a snapshot of its running machine is still in the same term, and knows the ids that it had
+// recorded until then. Those must not vouch for the entries that a standby has received since.
+func TestTermIDIsRenewedWhileStandbysFollow(t *testing.T) {
+	const period = 60 // ticks: more than the cluster's AwayTicks
+	h := startSites(t, 1)
+	terms := func() catalog.Terms { return h.led.core.Catalog().Lineage().Terms }
+	work := func(periods int) {
+		for range periods {
+			h.put(1, "key", []byte("v"))
+			h.tick(nil, period)
+		}
+	}
+	work(2)
+	inSnapshot := terms()
+	work(2)
+	kept := h.away.core.Status().Complete
+	require.NotZero(t, kept.TermID)
+	require.NotEqual(t, inSnapshot.IDAt(kept.CommitIndex), kept.TermID)
+
+	h.tick(nil, 2*period)
+	idle := terms()
+	h.tick(nil, 2*period)
+	require.Equal(t, idle, terms(), "an idle log does not grow")
+
+	h.away.isolate()
+	work(110) // a log remembers 100 ids
+	require.Equal(t, kept.TermID, terms().IDAt(kept.CommitIndex))
+}
