@@ -113,20 +113,20 @@ func (c *Core) recordTerm() {
 }
 
 // termIDIsDue reports whether the leader should replace its term's id. That reveals a leader that has resumed from a
-// snapshot of its running machine, and is therefore still in the same term. All standbys must have the last id,
-// because otherwise the log would soon forget the id of a standby that is down.
+// snapshot of its running machine, and is therefore still in the same term. All nodes without a vote must have the
+// last id, because otherwise the log would soon forget the id of a standby that is down.
 func (c *Core) termIDIsDue(last catalog.Term) bool {
 	lifetimeTicks := min(uint64(termIDLifetime/c.cfg.Tick), uint64(c.cfg.AwayTicks))
 	if c.ticks-c.termIDTick < lifetimeTicks || c.tail.last.Index <= last.FirstIndex {
 		return false
 	}
-	var haveID []PeerID
+	ready := c.votingPeers()
 	c.rawNode.WithProgress(func(id uint64, _ raft.ProgressType, pr tracker.Progress) {
 		if pr.Match >= last.FirstIndex {
-			haveID = append(haveID, PeerID(id))
+			ready = append(ready, PeerID(id))
 		}
 	})
-	return !slices.ContainsFunc(c.standbys(), func(id NodeID) bool { return !hasNode(haveID, id) })
+	return !slices.ContainsFunc(c.state.nodeList.nodes, func(n Node) bool { return !hasNode(ready, n.ID) })
 }
 
 // StandbyReplica describes a standby as the leader sees it.

@@ -412,3 +412,18 @@ func TestTermIDIsRenewedWhileStandbysFollow(t *testing.T) {
 	work(110) // a log remembers 100 ids
 	require.Equal(t, kept.TermID, terms().IDAt(kept.CommitIndex))
 }
+
+// The node is no longer listed as a standby, but does not know that, and would keep its log.
+func TestTermIDIsKeptWhileASwitchWaitsForAStandby(t *testing.T) {
+	h := startSites(t, 1)
+	h.fill(20)
+	kept := h.away.core.Status().Complete
+	h.away.isolate()
+	require.NoError(t, h.led.core.Switch(h.away.id))
+	for range 110 {
+		h.put(1, "key", []byte("v"))
+		h.tick(nil, 60)
+	}
+	require.NotZero(t, kept.TermID)
+	require.Equal(t, kept.TermID, h.led.core.Catalog().Lineage().Terms.IDAt(kept.CommitIndex))
+}
