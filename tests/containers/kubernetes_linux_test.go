@@ -205,6 +205,7 @@ func (k *kubernetes) syncPods() (notReady error) {
 			deleted++
 			require.NoError(k.t, c.End(syscall.SIGTERM))
 			require.NoError(k.t, k.call("DELETE", path+"?gracePeriodSeconds=0", "", nil))
+			delete(k.pods, p.Metadata.UID)
 			continue
 		case c == nil:
 			require.NoError(k.t, k.call("POST", path+"/binding", `{"metadata": {"name": "`+p.Metadata.Name+`"}, "target": {"name": "machine"}}`, nil))

@@ -68,6 +68,7 @@ func TestChartStandby(t *testing.T) {
 	k.rollOut("zue")
 	install("zue", "replicas=1,join=1")
 	k.rollOut("zue")
+	require.Len(t, k.pods, 1, "the replaced pod must not count as one of the second site")
 	install("second", "replicas=3,join=10,existingSecret=zue")
 	harness.Eventually(t, "the pods of the second site", func() error {
 		_ = k.syncPods() // they are not ready until they are added
