@@ -34,12 +34,13 @@ func readTerm(d *field.Reader) Term {
 	return Term{Number: d.Uvarint(), FirstIndex: d.Uvarint(), ID: d.Uint64()}
 }
 
-// Terms lists the last 100 terms that a log has recorded, oldest first. It must not be modified.
+// Terms lists the last 100 term ids that a log has recorded, oldest first. It must not be modified.
 type Terms []Term
 
 // IDAt returns the id of the last recorded term that began at or before the entry at index, or 0 if there is none. If
-// two logs have the same id for a committed entry, they are equal up to that entry, unless one leader has continued
-// twice from the same id. Unlike the hash chain, this comparison still works after the cleaner has removed the entry.
+// two logs have the same id for a committed entry, they are equal up to that entry. The exception is a leader that was
+// reverted to a snapshot of its running machine: it keeps using the id that it had when the snapshot was taken. Unlike
+// the hash chain, this comparison still works after the cleaner has removed the entry.
 func (l Terms) IDAt(index uint64) uint64 {
 	for _, t := range slices.Backward(l) {
 		if t.FirstIndex <= index {

@@ -88,14 +88,18 @@ func (c *Core) requireStandbyLevel() error {
 	return c.catalog.Reader().Level().Require(catalog.StandbyLevel, "a standby")
 }
 
-// termIDLifetime is the time after which a leader may give its term a new id, unless Config.AwayTicks is shorter.
+// termIDLifetime is the time after which a leader may give its term a new id. If Config.AwayTicks is shorter, the
+// leader uses that time instead.
 const termIDLifetime = time.Minute
 
 // recordTerm lets a leader that has standbys give its term a random id. A standby that has to copy the log again can
 // then tell whether the cluster has continued its old log, or a voter was rolled back.
 func (c *Core) recordTerm() {
+	if !c.state.nodeList.hasStandby() {
+		return
+	}
 	mayBeQueued := len(c.appends.queued) > 0 // by an earlier call
-	if !c.state.nodeList.hasStandby() || c.err != nil || !c.leads() || !c.catalogIsCurrent() || mayBeQueued {
+	if c.err != nil || !c.leads() || !c.catalogIsCurrent() || mayBeQueued {
 		return
 	}
 	term := catalog.Term{Number: c.term, FirstIndex: c.termFirstIndex}
@@ -112,21 +116,23 @@ func (c *Core) recordTerm() {
 	c.processReady() // so that the catalog has the entry
 }
 
-// termIDIsDue reports whether the leader should replace its term's id. That reveals a leader that has resumed from a
-// snapshot of its running machine, and is therefore still in the same term. All nodes without a vote must have the
-// last id, because otherwise the log would soon forget the id of a standby that is down.
+// termIDIsDue reports whether the leader should replace its term's id. New ids let a standby detect a leader that was
+// reverted to a snapshot of its running machine, and is therefore still in the same term. The leader waits until all
+// non-voters have the last id, because otherwise the log would soon forget the id of a standby that is down.
 func (c *Core) termIDIsDue(last catalog.Term) bool {
 	lifetimeTicks := min(uint64(termIDLifetime/c.cfg.Tick), uint64(c.cfg.AwayTicks))
-	if c.ticks-c.termIDTick < lifetimeTicks || c.tail.last.Index <= last.FirstIndex {
+	expired := c.ticks-c.termIDTick >= lifetimeTicks
+	logHasGrown := c.tail.last.Index > last.FirstIndex
+	if !expired || !logHasGrown {
 		return false
 	}
-	ready := c.votingPeers()
+	voteOrHaveID := c.votingPeers()
 	c.rawNode.WithProgress(func(id uint64, _ raft.ProgressType, pr tracker.Progress) {
 		if pr.Match >= last.FirstIndex {
-			ready = append(ready, PeerID(id))
+			voteOrHaveID = append(voteOrHaveID, PeerID(id))
 		}
 	})
-	return !slices.ContainsFunc(c.state.nodeList.nodes, func(n Node) bool { return !hasNode(ready, n.ID) })
+	return !slices.ContainsFunc(c.state.nodeList.nodes, func(n Node) bool { return !hasNode(voteOrHaveID, n.ID) })
 }
 
 // StandbyReplica describes a standby as the leader sees it.

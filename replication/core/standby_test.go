@@ -413,7 +413,8 @@ func TestTermIDIsRenewedWhileStandbysFollow(t *testing.T) {
 	require.Equal(t, kept.TermID, terms().IDAt(kept.CommitIndex))
 }
 
-// The node is no longer listed as a standby, but does not know that, and would keep its log.
+// A switch has begun to make an unreachable standby a voter. The node still acts as a standby, so the leader must
+// remember the id with which that node's log ends.
 func TestTermIDIsKeptWhileASwitchWaitsForAStandby(t *testing.T) {
 	h := startSites(t, 1)
 	h.fill(20)
