@@ -401,6 +401,7 @@ func (in *instance) startProtocols(limits *limit.Limits) []conn.Protocol {
 			Access:            in.broker.As,
 			Coordinator:       in.groups,
 			SSO:               in.sso != nil,
+			SpreadReplays:     !o.Server.NoSpreadReplays,
 			AutoCreate:        !o.Server.NoAutoCreate,
 			DefaultPartitions: o.Server.DefaultPartitions,
 			CleanInterval:     o.CleanInterval,

@@ -42,7 +42,8 @@ func askKafka[A kmsg.Response](t testing.TB, c net.Conn, r kmsg.Request) A {
 	_, err := io.ReadFull(c, b)
 	require.NoError(t, err)
 	a := r.ResponseKind()
-	if b = b[4:]; a.IsFlexible() {
+	// The header of ApiVersions never has tagged fields, so that any client can read it.
+	if b = b[4:]; a.IsFlexible() && a.Key() != kmsg.ApiVersions.Int16() {
 		b = b[1:]
 	}
 	require.NoError(t, a.ReadFrom(b))

@@ -175,6 +175,9 @@ type Options struct {
 	// NoKafka turns off Kafka's protocol. NoAutoCreate keeps the server from creating topics that Kafka's clients ask
 	// for.
 	NoKafka, NoAutoCreate bool
+	// NoSpreadReplays keeps Kafka's consumers on the leader while they replay history, instead of sending them to
+	// followers. Consumers that name their rack are still sent there.
+	NoSpreadReplays bool
 	// DefaultPartitions is the number of partitions of a new topic for which Kafka's clients name none. Default: 1.
 	DefaultPartitions int
 	// OffsetsRetention is how long the offsets of a consumer group without members are kept. Default:

@@ -49,6 +49,7 @@ type config struct {
 	formerBuckets       []string
 	protocols           []string
 	autoCreate          bool
+	spreadReplays       bool
 	logFormat, logLevel string
 
 	warnings []warning // logged when the server starts
@@ -129,6 +130,8 @@ func (c *config) flags(f *pflag.FlagSet) {
 		"`host:port` at which clients reach --external-listen")
 	f.StringVar(&c.member.Rack, "rack", "",
 		"`name` of this machine's rack or zone; Kafka consumers with the same client.rack read from this node")
+	f.BoolVar(&c.spreadReplays, "spread-replays", true,
+		"send Kafka consumers that are far behind to followers, until they have caught up")
 	f.Uint16Var(&c.join, "join", 0,
 		"start a new node with this `number`, which waits until \"zue-client cluster add\" adds it to a cluster")
 	f.StringVar(&c.topicsFile, "topics-file", "",
@@ -343,6 +346,7 @@ func (c *config) read(args []string, flags *pflag.FlagSet, stderr io.Writer) err
 	errs = append(errs, c.readBucket(check, flags), c.readOIDC())
 	c.member.Server.NoKafka = !slices.Contains(c.protocols, "kafka")
 	c.member.Server.NoAutoCreate = !c.autoCreate
+	c.member.Server.NoSpreadReplays = !c.spreadReplays
 	c.readMembership(check, flags, args)
 	c.warnHosts()
 	return errors.Join(errs...)

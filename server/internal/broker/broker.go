@@ -105,7 +105,10 @@ func New(o Options) *Broker {
 		audit:      newAuditLog(),
 		schemas:    registry.NewStore(o.Node),
 		parser:     registry.NewParser(),
-		traffic:    traffic{freeState: limit.NewRate(freeStatePerSecond, freeStateBurst)},
+		traffic: traffic{
+			freeState: limit.NewRate(freeStatePerSecond, freeStateBurst),
+			writeLoad: loadSampler{sampledAt: o.Limits.Started},
+		},
 	}
 	b.partitions = o.Node.Partitions().With(partition.ReadUncommitted)
 	Handle(b, forwardAppend, (*Caller).appendForwarded)
@@ -209,9 +212,6 @@ func (c *Caller) CheckLeader() error { return c.broker.Cluster.CheckLeader() }
 
 // Leads reports whether this node was the leader after its latest Raft step. Unlike CheckLeader, it never blocks.
 func (c *Caller) Leads() bool { return c.broker.Node.Term() != 0 }
-
-// ReadReplica returns the follower from which a consumer in a rack should read, or 0 if it should stay with this node.
-func (c *Caller) ReadReplica(rack string) uint16 { return uint16(c.broker.Cluster.ReadReplica(rack)) }
 
 // CheckMember returns an error if this node was removed from its cluster.
 func (c *Caller) CheckMember() error { return c.broker.Cluster.CheckMember() }

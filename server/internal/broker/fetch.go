@@ -58,6 +58,9 @@ type FetchOptions struct {
 	// can appear in the response several times. The fetch waits only for the first batch. InOrder cannot be combined
 	// with the other boolean options, a fetch of the whole log, or repeated partitions.
 	InOrder bool
+	// Redirector, if not nil, lets the fetch send the consumer to other nodes: see [Fetched.Replica]. It requires
+	// AllPartitions.
+	Redirector *Redirector
 
 	// chargedByRecord leaves the byte rate to a [Reader], which may use only a few of the fetched records.
 	chargedByRecord bool
@@ -93,6 +96,9 @@ type Fetched struct {
 	// Offset.
 	Diverged bool
 	EpochEnd uint64
+	// Replica, if not 0, is the node from which the consumer should read the partition instead (KIP-392). There are no
+	// batches then, and the consumer should not be told of Err, which the other node may not have.
+	Replica uint16
 
 	recordCount uint64
 }
@@ -125,7 +131,7 @@ func (c *Caller) NewFetch(n int, o FetchOptions) *Fetch {
 	f := fetches.Get().(*Fetch)
 	o.MaxBytes = max(o.MaxBytes, 1)
 	o.MinBytes = min(o.MinBytes, o.MaxBytes)
-	o.Wait = min(o.Wait, maxWait)
+	o.Wait = o.Redirector.limitWait(min(o.Wait, maxWait))
 	f.caller = *c
 	f.options = o
 	// If the response lists all partitions, wait only briefly for tiered storage, so that a slow download does not
@@ -172,7 +178,7 @@ func (f *Fetch) Read() error {
 // beyondEnd reports whether the client's offset or leader epoch is ahead of this node's log.
 func beyondEnd(p Fetched) bool {
 	offsetAhead := p.Offset > p.End && (p.Diverged || errors.Is(p.Err, errcode.OutOfRange))
-	return offsetAhead || errors.Is(p.Err, errLaterEpoch)
+	return p.Replica == 0 && (offsetAhead || errors.Is(p.Err, errLaterEpoch))
 }
 
 var errLaterEpoch = errcode.New(errcode.OutOfRange,
@@ -200,6 +206,9 @@ func (f *Fetch) Finish() error {
 	}
 	if err := f.charge(); err != nil {
 		return err
+	}
+	if r := f.options.Redirector; r != nil {
+		f.noteRedirects(r)
 	}
 	b := f.caller.broker
 	waitedInVain := waits && f.recordBytes == 0 && !f.respondNow

@@ -46,8 +46,9 @@ func (f *Fetch) PredictNext() *Prefetch {
 	return &Prefetch{fetch: next}
 }
 
-// hasBacklog reports whether a partition has more readable records than the fetch has returned.
-func hasBacklog(p Fetched) bool { return p.Err == nil && !p.Diverged && p.Next < p.ReadableEnd }
+// hasBacklog reports whether a partition has more records for the consumer to read from this node than the fetch has
+// returned.
+func hasBacklog(p Fetched) bool { return p.Err == nil && !p.Diverged && p.Replica == 0 && p.hasMore() }
 
 // Read prefetches the batches that the client will probably ask for next, unless the server is short of memory.
 func (a *Prefetch) Read() {

@@ -86,9 +86,12 @@ func (f *Fetch) dropResult() {
 func (f *Fetch) read() {
 	f.fetchResult = fetchResults.Get().(*fetchResult)
 	f.full = f.withholdsRecords
-	if f.options.InOrder {
+	switch {
+	case f.options.InOrder:
 		f.readInOrder()
-	} else {
+	case f.options.Redirector != nil:
+		f.readOrRedirect(f.options.Redirector)
+	default:
 		f.readInRounds()
 	}
 }

@@ -54,7 +54,7 @@ type Cluster interface {
 	Leader() core.NodeID
 	NotLeader(leader core.NodeID) *errcode.Error
 	Observation() cluster.Observation
-	ReadReplica(rack string) core.NodeID
+	ReadReplicas() []cluster.ReadReplica
 	Remove(ctx context.Context, ids []core.NodeID) error
 	Status() (core.Status, error)
 	Switch(ctx context.Context, voters []core.NodeID) error

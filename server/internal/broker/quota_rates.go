@@ -40,6 +40,8 @@ type traffic struct {
 	users, topics quota.Counters
 	freeState     *limit.Rate   // by user
 	readBytes     atomic.Uint64 // of all clients
+	redirects     atomic.Uint64 // number of times that a consumer's partition was sent to another node
+	writeLoad     loadSampler   // decides which nodes may serve replays
 }
 
 // isUser reports whether the caller is subject to byte rates, unlike admin keys and the server itself.

@@ -263,6 +263,7 @@ type Usage struct {
 	api.Status
 	Log            storage.Metrics
 	SentRecords    uint64            // to clients, since the start
+	Redirects      uint64            // of a consumer's partition to another node, since the start
 	RefusedBatches uint64            // because of their contents or a quota, since the start
 	Backups        int64             // in progress
 	Busiest        []Load            // the topics to which the most is appended
@@ -280,6 +281,7 @@ func (b *Broker) Usage(busiestTopics int) Usage {
 	u := Usage{
 		Log:            b.Log.Metrics(),
 		SentRecords:    b.sentRecords.Load(),
+		Redirects:      b.traffic.redirects.Load(),
 		RefusedBatches: b.refusals.count.Load(),
 		Backups:        b.backups.Load(),
 		Busiest:        system.busiest(busiestTopics),

@@ -85,27 +85,40 @@ func (c *Cluster) Reach(id uint16) string {
 	return ""
 }
 
-// ReadReplica returns the follower from which a consumer in a rack should read (KIP-392), or 0 if it should stay with
-// this node. It does not wait for the Raft node.
-func (c *Cluster) ReadReplica(rack string) core.NodeID { return (*c.followerByRack.Load())[rack] }
+// ReadReplica is a node from which consumers can read (KIP-392).
+type ReadReplica struct {
+	Node     core.NodeID
+	Rack     string
+	External bool // the node has an external listener
+}
 
-// followersByRack picks a connected, in-sync voter in each rack other than this node's, to serve that rack's consumers.
-// It returns nil unless this node is the leader.
-func (c *Cluster) followersByRack(st *core.Status) map[string]core.NodeID {
-	if st.Role != core.RoleLeader {
+// ReadReplicas returns the nodes that this node knows to be fit for serving consumers, with the leader first. The
+// leader lists itself and the voters that are connected and in sync. Another node lists the leader and itself, or
+// nothing if it knows no leader. The result is up to maxMonitorInterval old, and must not be changed.
+func (c *Cluster) ReadReplicas() []ReadReplica { return *c.readReplicas.Load() }
+
+// findReadReplicas computes the result of [Cluster.ReadReplicas] from the node's status.
+func (c *Cluster) findReadReplicas(st *core.Status) []ReadReplica {
+	leader := st.Leader.Node()
+	if leader == 0 {
 		return nil
 	}
-	followers := map[string]core.NodeID{}
+	var others []core.NodeID
+	if leader != c.opts.Self {
+		others = append(others, c.opts.Self)
+	}
 	links := c.links()
 	for i := range st.Replicas {
 		r := &st.Replicas[i]
-		id := r.Peer.Node()
-		if r.InSync && links[id].up && slices.Contains(st.Voters, r.Peer) {
-			followers[c.announcement(id).Rack] = id
+		if r.InSync && links[r.Peer.Node()].up && slices.Contains(st.Voters, r.Peer) {
+			others = append(others, r.Peer.Node())
 		}
 	}
-	// Consumers without a rack, or in the leader's rack, stay with the leader.
-	delete(followers, "")
-	delete(followers, c.opts.Announcement.Rack)
-	return followers
+	slices.Sort(others)
+	var replicas []ReadReplica
+	for _, id := range slices.Insert(others, 0, leader) {
+		a := c.announcement(id)
+		replicas = append(replicas, ReadReplica{Node: id, Rack: a.Rack, External: a.External != ""})
+	}
+	return replicas
 }

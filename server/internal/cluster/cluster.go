@@ -73,9 +73,8 @@ type Cluster struct {
 
 	role  atomic.Pointer[core.BasicStatus] // as the node has last reported it; it reports nothing while it is alone
 	alone atomic.Bool                      // this was the only node when the status was last read
-	// followerByRack maps a rack to the follower that its consumers should read from, as of the latest status. It is
-	// empty unless this node leads.
-	followerByRack atomic.Pointer[map[string]core.NodeID]
+	// readReplicas has the nodes that can serve consumers, as of the latest status.
+	readReplicas atomic.Pointer[[]ReadReplica]
 
 	mu        sync.Mutex
 	id        uint64               // 0: the node is in no cluster yet
@@ -87,7 +86,7 @@ type Cluster struct {
 // New returns a cluster that connects to no node until SetNodes is called. The caller must close it.
 func New(o Options) (_ *Cluster, err error) {
 	c := &Cluster{opts: o, started: make(chan struct{}), downSince: map[uint16]time.Time{}}
-	c.followerByRack.Store(new(map[string]core.NodeID))
+	c.readReplicas.Store(new([]ReadReplica))
 	bootstrapsAlone := !o.Identity.Member && !o.Join && len(o.Conf.Nodes) == 1
 	c.alone.Store(o.Identity.Alone || bootstrapsAlone)
 	if o.Identity.Member {
@@ -203,11 +202,11 @@ func (c *Cluster) SetNodes(nodes []core.Node) {
 	c.connect()
 }
 
-// observe updates what c caches from the node's status: whether the node is alone, the follower for each rack, and the
+// observe updates what c caches from the node's status: whether the node is alone, the read replicas, and the
 // cluster id.
 func (c *Cluster) observe(st *core.Status) {
 	c.alone.Store(st.Alone)
-	c.followerByRack.Store(new(c.followersByRack(st)))
+	c.readReplicas.Store(new(c.findReadReplicas(st)))
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if st.Role != core.RoleWaiting && st.Cluster != c.id {

@@ -21,7 +21,8 @@ import (
 //
 //   - Any node serves it, with committed records only. Every client is treated as a consumer, whatever its replica id.
 //   - The leader redirects a consumer to an in-sync follower in the consumer's rack, unless the leader is in that rack
-//     itself (KIP-392).
+//     itself (KIP-392). It also spreads a consumer that is replaying history over the followers, which send it back
+//     when it has caught up. See redirect.go.
 //   - Incremental fetch sessions are implemented in fetchsession.go.
 //   - With read_committed, the response has no aborted batches, and so lists no aborted transactions.
 //   - If a partition's last records are aborted or removed, the response has a made-up transaction marker in their
@@ -57,18 +58,14 @@ const (
 // build the response.
 type longPoll struct {
 	*broker.Fetch
-	version          int16
-	readCommitted    bool
-	inSession        bool  // it fetches the partitions of the connection's session
-	hidesMarkers     bool  // the client keeps transaction markers from its application
-	preferredReplica int32 // the preferred read replica (KIP-392), or -1
+	version       int16
+	readCommitted bool
+	inSession     bool // it fetches the partitions of the connection's session
+	hidesMarkers  bool // the client keeps transaction markers from its application
 }
 
 // pending reports whether a Fetch request is waiting for records.
 func (p *longPoll) pending() bool { return p.Fetch != nil }
-
-// redirects reports whether the response sends the client to a preferred read replica (KIP-392).
-func (p *longPoll) redirects() bool { return p.preferredReplica >= 0 }
 
 // fetch handles a Fetch request. If it has to wait for records, it leaves the request in s.longPoll for [session.run]
 // to finish.
@@ -80,12 +77,6 @@ func fetch(s *session, request kmsg.Request) error {
 		s.respond(&kmsg.FetchResponse{Version: r.Version, ErrorCode: errorCode(err)})
 		return nil
 	}
-	replica := s.readReplica(r.Rack)
-	s.rackAware = r.Rack != ""
-	// The client will be redirected, so the response needs only errors and offsets, not records.
-	if replica >= 0 {
-		r.MaxBytes, r.MaxWaitMillis = 1, 0
-	}
 	f := s.caller.NewFetch(len(partitions), broker.FetchOptions{
 		MaxBytes:      int(min(r.MaxBytes, maxFetchBytes)),
 		MinBytes:      int(r.MinBytes),
@@ -96,7 +87,8 @@ func fetch(s *session, request kmsg.Request) error {
 		TrimTail:      true,
 		// A fetch that finds only removed or aborted records gets a transaction marker, which moves the client past
 		// them. Some older clients advance by only one offset per marker, so delay the response, or they would spin.
-		WaitAtGap: !hidesMarkers(r),
+		WaitAtGap:  !hidesMarkers(r),
+		Redirector: s.redirectorFor(r),
 	})
 	for i := range partitions {
 		f.Partitions = append(f.Partitions, partitions[i].FetchPartition)
@@ -105,12 +97,11 @@ func fetch(s *session, request kmsg.Request) error {
 	f.Use(s.prefetched)
 	s.prefetched = nil
 	s.longPoll = longPoll{
-		Fetch:            f,
-		version:          r.Version,
-		readCommitted:    r.IsolationLevel != 0,
-		inSession:        inSession,
-		hidesMarkers:     hidesMarkers(r),
-		preferredReplica: replica,
+		Fetch:         f,
+		version:       r.Version,
+		readCommitted: r.IsolationLevel != 0,
+		inSession:     inSession,
+		hidesMarkers:  hidesMarkers(r),
 	}
 	if err := f.Read(); err != nil {
 		return err
@@ -121,19 +112,6 @@ func fetch(s *session, request kmsg.Request) error {
 		return nil
 	}
 	return s.finishLongPoll()
-}
-
-// readReplica returns the id of the preferred read replica (KIP-392) for a consumer in the given rack, or -1 if the
-// consumer should keep reading from this node.
-func (s *session) readReplica(rack string) int32 {
-	id := int32(s.caller.ReadReplica(rack))
-	if id == 0 {
-		return -1
-	}
-	if cluster := s.clusterView(); cluster.find(id) == nil {
-		return -1 // the client could not reach it
-	}
-	return id
 }
 
 // fetchPartition converts a partition of a Fetch request to the form that package broker uses.
@@ -166,23 +144,17 @@ func (s *session) finishLongPoll() error {
 	encoder.epoch = s.caller.Epoch()
 	encoder.throttle = s.caller.Throttle(api.ConsumerByteRate)
 	for i := range fetched {
-		p := &fetched[i]
-		p.Err = cmp.Or(fetchErr, p.Err)
-		// A client that is redirected to another replica gets no records.
-		if encoder.redirects() {
-			p.Batches, p.Bytes, p.Next = nil, 0, p.Offset
-		}
+		fetched[i].Err = cmp.Or(fetchErr, fetched[i].Err)
 	}
+	s.closing = s.isStranded(fetched)
 	// From version 16 on, the response can name the current leader (KIP-951).
 	if encoder.version >= 16 && slices.ContainsFunc(fetched, wrongLeader) {
 		encoder.cluster = new(s.clusterView())
 	}
 	if encoder.inSession {
-		if !encoder.redirects() {
-			// Predict the client's next Fetch, so that its batches can be read ahead.
-			s.prefetched = encoder.PredictNext()
-		}
-		fetched = s.fetchSession.incrementalResponse(&s.caller, fetched, encoder.redirects())
+		// Predict the client's next Fetch, so that its batches can be read ahead.
+		s.prefetched = encoder.PredictNext()
+		fetched = s.fetchSession.incrementalResponse(&s.caller, fetched)
 		encoder.sessionID = s.fetchSession.id
 	}
 	return encoder.send(s, fetched)
@@ -347,12 +319,12 @@ func (e *fetchEncoder) appendPartition(p *broker.Fetched) {
 		// All records in the fetched range were removed or aborted. A synthetic batch moves the consumer past them.
 		gap = e.gapBatches(p)
 	}
-	replica := e.preferredReplica
-	if p.Err != nil || p.Diverged {
-		replica = -1
+	code, replica := e.partitionErrorCode(p.Err), int32(-1)
+	if p.Replica != 0 {
+		code, replica = 0, int32(p.Replica) // Java ignores the replica if there is an error
 	}
 	e.buf = kbin.AppendInt32(e.buf, p.Ref.Index())
-	e.buf = kbin.AppendInt16(e.buf, e.partitionErrorCode(p.Err))
+	e.buf = kbin.AppendInt16(e.buf, code)
 	e.buf = kbin.AppendInt64(e.buf, highWatermark)
 	e.buf = kbin.AppendInt64(e.buf, min(highWatermark, int64(p.Stable))) // last stable offset
 	if e.version >= 5 {

@@ -64,7 +64,7 @@ func metadata(s *session, r *kmsg.MetadataRequest, resp *kmsg.MetadataResponse) 
 	cluster := s.clusterView()
 	// If this node knows no leader, a rack-aware consumer should move to another node. librdkafka does so only after
 	// the connection has been closed.
-	s.closing = s.rackAware && cluster.leader < 0
+	s.closing = s.redirector.Rack != "" && cluster.leader < 0
 	resp.ClusterID, resp.ControllerID, resp.Brokers = &cluster.clusterID, cluster.leader, cluster.nodes
 	// List the nodes that are down too, because librdkafka hangs if its coordinator disappears from the list. For
 	// the same reason, list the standbys: a switch of sites turns the coordinator into one.

@@ -91,10 +91,11 @@ func apiVersions(s *session, r *kmsg.ApiVersionsRequest, resp *kmsg.ApiVersionsR
 }
 
 // checkClient validates the software name and version in an ApiVersions request, and checks that the client has reached
-// the cluster and node that it expects. It also records whether the client is librdkafka.
+// the cluster and node that it expects. It also records which library the client uses.
 func (s *session) checkClient(r *kmsg.ApiVersionsRequest) error {
 	s.librdkafka = strings.Contains(r.ClientSoftwareName, "rdkafka") ||
 		strings.HasPrefix(r.ClientSoftwareName, "confluent-kafka")
+	s.movableLibrary = isMovableLibrary(r.ClientSoftwareName, r.ClientSoftwareVersion)
 	switch {
 	case r.Version >= 3 &&
 		!(validSoftware.MatchString(r.ClientSoftwareName) && validSoftware.MatchString(r.ClientSoftwareVersion)):

@@ -184,13 +184,11 @@ func forgetPartitions(partitions []sessionPartition, r *kmsg.FetchRequest) []ses
 }
 
 // incrementalResponse filters fetched, which has a result for each partition of the session, down to the partitions
-// that have changed since the last response. If the client is being redirected to another node, all count as changed.
+// that have changed since the last response. A partition that is redirected to another node counts as changed.
 //
 // For fairness, it also moves the partitions that returned records to the end of the session, so that the others are
 // read first next time.
-func (f *fetchSession) incrementalResponse(
-	c *broker.Caller, fetched []broker.Fetched, redirected bool,
-) []broker.Fetched {
+func (f *fetchSession) incrementalResponse(c *broker.Caller, fetched []broker.Fetched) []broker.Fetched {
 	var served []sessionPartition
 	changed, waiting := fetched[:0], f.partitions[:0]
 	for i, p := range f.partitions {
@@ -204,7 +202,7 @@ func (f *fetchSession) incrementalResponse(
 		}
 		offsets := partitionOffsets{logStart: result.Start, lastStable: result.Stable, highWatermark: result.End}
 		advanced := result.Next > result.Offset
-		if advanced || result.Err != nil || result.Diverged || offsets != p.lastSent || redirected {
+		if advanced || result.Err != nil || result.Diverged || offsets != p.lastSent || result.Replica != 0 {
 			changed = append(changed, result)
 		}
 		p.lastSent = offsets

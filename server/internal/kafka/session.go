@@ -33,6 +33,8 @@ type Options struct {
 	Coordinator *coordinator.Coordinator
 	// AutoCreate allows Metadata requests to create missing topics.
 	AutoCreate bool
+	// SpreadReplays lets the leader send consumers that are replaying history to its followers.
+	SpreadReplays bool
 	// SSO offers the SASL mechanism OAUTHBEARER.
 	SSO bool
 	// DefaultPartitions is the number of partitions of a new topic, unless the client names one.
@@ -74,7 +76,7 @@ type session struct {
 
 	// What earlier requests have shown about the client.
 	librdkafka      bool   // it has named librdkafka, or a binding of it, as its software
-	rackAware       bool   // it has fetched with a rack
+	movableLibrary  bool   // it has named a library whose consumer returns to the leader if a follower fails
 	slowFetcher     bool   // the last prefetched batches expired before it asked for them
 	lastCommitGroup string // further routine commits for this group are not logged
 
@@ -83,10 +85,11 @@ type session struct {
 	closing         bool // the connection ends after the current response
 
 	// The state of a consumer.
-	longPoll     longPoll         // the Fetch that is waiting for records, if any
-	fetchSession fetchSession     // KIP-227
-	prefetched   *broker.Prefetch // batches read ahead for the next Fetch; may be nil
-	share        *shareSession    // KIP-932; may be nil
+	longPoll     longPoll          // the Fetch that is waiting for records, if any
+	fetchSession fetchSession      // KIP-227
+	prefetched   *broker.Prefetch  // batches read ahead for the next Fetch; may be nil
+	redirector   broker.Redirector // KIP-392
+	share        *shareSession     // KIP-932; may be nil
 }
 
 // violation wraps an error that cannot be reported in a response, such as a malformed request. As in Kafka, the server

@@ -190,6 +190,8 @@ func (s *state) collectPlain(out metricSink) {
 		float64(s.RefusedBatches))
 	counter("zue_sent_bytes_total", "Bytes of all responses to clients.", float64(s.sentBytes))
 	counter("zue_sent_records_total", "Records in all responses to clients.", float64(s.SentRecords))
+	counter("zue_fetch_redirects_total",
+		"Times that this node has told a Kafka consumer to read a partition from another node.", float64(s.Redirects))
 	gauge("zue_request_memory_bytes",
 		"Memory used by large requests and responses. When the limit is reached, they wait.", float64(s.requestMemory))
 	gauge("zue_request_memory_limit_bytes", "Memory limit for large requests and responses.",
