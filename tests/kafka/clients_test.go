@@ -47,10 +47,11 @@ type tested struct {
 	long      bool     // it runs only with -long
 
 	uncommitted bool // it does not have read_committed
+	movable     bool // the leader sends its replays to followers
 }
 
 var clients = []tested{
-	{name: "franz-go", client: franz{}, codecs: allCodecs, idempotent: true},
+	{name: "franz-go", client: franz{}, codecs: allCodecs, idempotent: true, movable: true},
 	{name: "sarama", client: driver{"installed/new", "sarama"}, codecs: allCodecs, idempotent: true},
 	{
 		name:       "sarama-1.38",
@@ -61,7 +62,13 @@ var clients = []tested{
 		terse:      true,
 	},
 	{name: "kafka-go", client: segmentio{}, codecs: allCodecs},
-	{name: "confluent-kafka-go", client: driver{"installed/new", "confluent"}, codecs: allCodecs, idempotent: true},
+	{
+		name:       "confluent-kafka-go",
+		client:     driver{"installed/new", "confluent"},
+		codecs:     allCodecs,
+		idempotent: true,
+		movable:    true,
+	},
 	{
 		name:       "confluent-kafka-go-1.4",
 		client:     driver{"installed/old", "confluent"},
@@ -80,6 +87,7 @@ var clients = []tested{
 	{
 		name:       "java",
 		client:     newJavaClient(apache.New),
+		movable:    true,
 		codecs:     allCodecs,
 		idempotent: true,
 		needs:      []string{"which", "javac", "mvn"},
@@ -87,6 +95,7 @@ var clients = []tested{
 	{
 		name:       "java-3.9",
 		client:     newJavaClient(apache.Old),
+		movable:    true,
 		codecs:     allCodecs,
 		idempotent: true,
 		needs:      []string{"which", "javac", "mvn"},

@@ -3,7 +3,10 @@ package kafka
 import (
 	"context"
 	"fmt"
+	"os/exec"
 	"slices"
+	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -53,9 +56,15 @@ func (franz) consume(ctx context.Context, servers []string, topic string, n int)
 	return records, err
 }
 
+// franzSoftware makes franz-go report its version, as it does in a program. A test binary has no list of its modules.
+var franzSoftware = sync.OnceValue(func() kgo.Opt {
+	version, _ := exec.Command("go", "list", "-m", "-f", "{{.Version}}", "github.com/twmb/franz-go").Output()
+	return kgo.SoftwareNameAndVersion("kgo", strings.TrimSpace(string(version))) // the server refuses an empty version
+})
+
 // fetchAll returns the first n records of a topic, and the codecs of their batches.
 func fetchAll(ctx context.Context, servers []string, topic string, n int) (records []record, codecs []string, err error) {
-	cl, err := kgo.NewClient(kgo.SeedBrokers(servers...),
+	cl, err := kgo.NewClient(kgo.SeedBrokers(servers...), franzSoftware(),
 		kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{topic: {0: kgo.NewOffset().AtStart()}}))
 	if err != nil {
 		return nil, nil, err
