@@ -24,67 +24,87 @@ import (
 // nodeTimeout limits the start and the graceful stop of a node.
 const nodeTimeout = 5 * time.Minute
 
-// cluster is Zue or Kafka on 127.0.0.1, with one node or three.
+// cluster is Zue or Kafka, with one node or three.
 type cluster struct {
 	system    system
 	dir       string
 	nodes     []*node
+	network   network       // empty if the nodes listen on 127.0.0.1
 	startTime time.Duration // how long the last start took, until all nodes responded
 	warmUps   []*job        // the warm-up jobs that have run since the last start
 }
 
 // node is one broker process, of Zue or of Kafka.
 type node struct {
-	address string
-	args    []string
+	address   string
+	namespace namespace
+	args      []string
 
 	cmd    *exec.Cmd // nil before the first start
 	log    *harness.Output
 	exited chan struct{}
 }
 
-// startCluster starts a cluster without data. The caller must close it.
-func (c *comparison) startCluster(ctx context.Context, sys system, nodes int) (*cluster, error) {
+// startCluster starts the cluster of a session, without data. The caller must close it.
+func (c *comparison) startCluster(ctx context.Context, s session) (_ *cluster, err error) {
+	dir, err := os.MkdirTemp(c.dir, s.system.name)
+	if err != nil {
+		return nil, err
+	}
+	cl := &cluster{system: s.system, dir: dir}
+	defer func() {
+		if err != nil {
+			cl.close()
+		}
+	}()
 	var addresses []string // the second half is for Kafka's controllers
-	// Check that all ports are free.
-	for i := range 2 * nodes {
-		l, err := net.Listen("tcp", fmt.Sprintf("127.0.0.1:%d", c.port+i))
+	if s.limitsLinks() {
+		err = cl.network.create(ctx, s.nodes)
+		addresses = cl.network.addresses(c.port, c.port+1)
+	} else {
+		addresses, err = loopbackAddresses(c.port, 2*s.nodes)
+	}
+	if err != nil {
+		return nil, err
+	}
+	if s.system.kafka {
+		err = cl.configureKafka(ctx, c.classpath, addresses[:s.nodes], addresses[s.nodes:])
+	} else {
+		err = cl.configureZue(c.server, addresses[:s.nodes])
+	}
+	if err != nil {
+		return nil, err
+	}
+	for i, m := range cl.network.machines {
+		cl.nodes[i].namespace = m.namespace
+	}
+	return cl, cl.start(ctx)
+}
+
+// loopbackAddresses returns n addresses with consecutive ports, after checking that they are free.
+func loopbackAddresses(firstPort, n int) (addresses []string, err error) {
+	for i := range n {
+		l, err := net.Listen("tcp", fmt.Sprintf("127.0.0.1:%d", firstPort+i))
 		if err != nil {
 			return nil, fmt.Errorf("%w: choose other ports with -port", err)
 		}
 		addresses = append(addresses, l.Addr().String())
 		_ = l.Close()
 	}
-	dir, err := os.MkdirTemp(c.dir, sys.name)
-	if err != nil {
-		return nil, err
-	}
-	cl := &cluster{system: sys, dir: dir}
-	if sys.kafka {
-		err = cl.configureKafka(ctx, c.classpath, addresses[:nodes], addresses[nodes:])
-	} else {
-		err = cl.configureZue(c.server, addresses[:nodes])
-	}
-	if err == nil {
-		err = cl.start(ctx)
-	}
-	if err != nil {
-		cl.close()
-		return nil, err
-	}
-	return cl, nil
+	return addresses, nil
 }
 
 // configureZue writes cluster.conf and prepares the command line of a Zue node for each address.
 func (cl *cluster) configureZue(server string, addresses []string) error {
 	conf := filepath.Join(cl.dir, "cluster.conf")
 	for i, address := range addresses {
-		_, port, _ := strings.Cut(address, ":")
+		host, port, _ := strings.Cut(address, ":")
 		id := strconv.Itoa(i + 1)
 		args := []string{server, port, filepath.Join(cl.dir, id)}
 		if len(addresses) > 1 {
 			args = append(args, conf, id)
 		}
+		args = append(args, "--listen", host)
 		if cl.system.invertFsync {
 			args = append(args, "--sync", "never")
 		}
@@ -143,7 +163,7 @@ func (cl *cluster) start(ctx context.Context) error {
 		cmd, exited := command(ctx, n.args...), make(chan struct{})
 		n.log = &harness.Output{}
 		cmd.Stdout, cmd.Stderr = n.log, n.log
-		if err := cmd.Start(); err != nil {
+		if err := n.namespace.do(cmd.Start); err != nil {
 			return err
 		}
 		n.cmd, n.exited = cmd, exited
@@ -154,7 +174,7 @@ func (cl *cluster) start(ctx context.Context) error {
 	}
 	timeout := time.After(nodeTimeout)
 	for _, n := range cl.nodes {
-		for !responds(n.address) {
+		for !n.responds() {
 			select {
 			case <-n.exited:
 				return fmt.Errorf("the node at %s has exited:\n%s", n.address, n.log)
@@ -170,8 +190,12 @@ func (cl *cluster) start(ctx context.Context) error {
 
 // responds reports whether a node responds to a Metadata request with at least one broker. It sends the request by
 // hand, because a client library's backoff would distort the measured startup time.
-func responds(address string) bool {
-	conn, err := net.DialTimeout("tcp", address, time.Second)
+func (n *node) responds() bool {
+	var conn net.Conn
+	err := n.namespace.do(func() (err error) {
+		conn, err = net.DialTimeout("tcp", n.address, time.Second)
+		return err
+	})
 	if err != nil {
 		return false
 	}
@@ -228,5 +252,6 @@ func (cl *cluster) close() {
 			<-n.exited
 		}
 	}
+	cl.network.close()
 	_ = os.RemoveAll(cl.dir)
 }

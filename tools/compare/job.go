@@ -23,7 +23,7 @@ const jobVariable = "ZUE_COMPARE_JOB"
 type job struct {
 	Kind       string // the type of load, such as "stream" or "consume": see kinds
 	Topic      string // "": a new topic
-	ColdTopic  string // for "disturb": the topic that is read from disk while the producers run
+	ColdTopic  string // for "disturb" and "*-beside": the topic that is read while the producers run
 	Partitions int
 	Clients    int
 	Size       int   // bytes in a value; at least 8
@@ -36,7 +36,8 @@ type job struct {
 	Brokers    []string
 	Pids       []int // of the brokers
 
-	figures []figure
+	namespace namespace // in which the job's process is started
+	figures   []figure
 }
 
 // figure is one measured value of a benchmark job. Its name ends with the unit, as in "p99, ms".
@@ -60,10 +61,11 @@ func (j job) run(ctx context.Context) ([]figure, error) {
 	timeout := 5*time.Minute + 5*j.Duration + time.Duration(j.Bytes/slowest)*time.Second
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	var stderr bytes.Buffer
+	var stdout, stderr bytes.Buffer
 	cmd := command(ctx, self)
-	cmd.Env, cmd.Stderr = append(os.Environ(), jobVariable+"="+string(encoded)), &stderr
-	out, err := cmd.Output()
+	cmd.Env = append(os.Environ(), jobVariable+"="+string(encoded))
+	cmd.Stdout, cmd.Stderr = &stdout, &stderr
+	err = j.namespace.do(cmd.Run)
 	if errors.Is(ctx.Err(), context.DeadlineExceeded) {
 		return nil, fmt.Errorf("no result after %v", timeout)
 	}
@@ -71,7 +73,7 @@ func (j job) run(ctx context.Context) ([]figure, error) {
 		return nil, fmt.Errorf("%w: %s", err, bytes.TrimSpace(stderr.Bytes()))
 	}
 	var figures []figure
-	err = json.Unmarshal(out, &figures)
+	err = json.Unmarshal(stdout.Bytes(), &figures)
 	return figures, err
 }
 

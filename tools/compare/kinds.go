@@ -36,6 +36,10 @@ var kinds = map[string]func(*job){
 	"failover": (*job).failover,
 	"transact": (*job).transact,
 	"queue":    (*job).queue,
+
+	"spread":        (*job).spread,
+	"stream-beside": (*job).streamBesideReplay,
+	"single-beside": (*job).singleBesideReplay,
 }
 
 // forever is the context of all requests. It needs no deadline, because the parent process kills a job that hangs.
@@ -296,19 +300,26 @@ func (j *job) endOffsets() map[int32]kadm.ListedOffset {
 // read consumes partitions from their beginning to the given end offsets, and reports the throughput and the read
 // amplification.
 func (j *job) read(ends map[int32]kadm.ListedOffset) {
+	before, start := j.brokerUsage(), time.Now()
+	records, bytes := j.readTo(ends)
+	j.report("time, s", time.Since(start).Seconds())
+	j.reportRate(records, start, before)
+	j.report("bytes from disk/byte", (j.brokerUsage().read-before.read)/float64(bytes))
+}
+
+// readTo consumes partitions from their beginning to the given end offsets, with a new client. It returns the number of
+// records, and the bytes in their values.
+func (j *job) readTo(ends map[int32]kadm.ListedOffset, options ...kgo.Opt) (records int64, bytes int) {
 	starts, want := map[int32]kgo.Offset{}, int64(0)
 	for p, end := range ends {
 		starts[p] = kgo.NewOffset().AtStart()
 		want += end.Offset
 	}
-	c := j.connect(kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{j.Topic: starts}))
-	before, start, n, bytes := j.brokerUsage(), time.Now(), int64(0), 0
-	for n < want {
-		poll(c).EachRecord(func(r *kgo.Record) { n, bytes = n+1, bytes+len(r.Value) })
+	c := j.connect(append(options, kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{j.Topic: starts}))...)
+	for records < want {
+		poll(c).EachRecord(func(r *kgo.Record) { records, bytes = records+1, bytes+len(r.Value) })
 	}
-	j.report("time, s", time.Since(start).Seconds())
-	j.reportRate(n, start, before)
-	j.report("bytes from disk/byte", (j.brokerUsage().read-before.read)/float64(bytes))
+	return records, bytes
 }
 
 // consume measures how fast a consumer reads all partitions of an existing topic.

@@ -188,7 +188,11 @@ func (c *comparison) findPrograms(ctx context.Context) (err error) {
 
 // runSession starts a new cluster, and runs the workloads of the session on it.
 func (c *comparison) runSession(ctx context.Context, s session) error {
-	cl, err := c.startCluster(ctx, s.system, s.nodes)
+	if err := checkNetwork(); err != nil && s.limitsLinks() {
+		c.progress.Printf("skipping the workloads with limited links: %v", err)
+		return nil
+	}
+	cl, err := c.startCluster(ctx, s)
 	if err != nil {
 		err = fmt.Errorf("%s, %d nodes: %w", s.system.name, s.nodes, err)
 		c.progress.Print(err)
@@ -241,6 +245,9 @@ func (c *comparison) runWorkload(ctx context.Context, cl *cluster, w workload) (
 			return nil, err
 		}
 	}
+	if err := cl.network.limit(ctx, w.link); err != nil {
+		return nil, err
+	}
 	j := c.jobFor(cl, w.job)
 	// Kafka does not fsync by default. With invertFsync, the job sets flush.messages=1 so that it does.
 	j.Flush = cl.system.kafka && cl.system.invertFsync
@@ -273,6 +280,7 @@ func (c *comparison) jobFor(cl *cluster, j job) job {
 		j.Brokers = append(j.Brokers, n.address)
 		j.Pids = append(j.Pids, n.cmd.Process.Pid)
 	}
+	j.namespace = cl.network.clients
 	j.Duration = c.duration
 	if j.Bytes == 0 || j.Bytes > c.bytes {
 		j.Bytes = c.bytes

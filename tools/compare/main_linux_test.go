@@ -47,12 +47,14 @@ func requireNothingLeft(t *testing.T, o options, dir string) {
 }
 
 func TestEachWorkload(t *testing.T) {
-	o, dir := tinyOptions(t, "-workloads", "/1|failover")
+	o, dir := tinyOptions(t, "-workloads", "^[^l].*/1|failover") // those with limited links need root
 	var out strings.Builder
 	require.NoError(t, compare(t.Context(), o, &out, log.New(t.Output(), "", log.Lmicroseconds)))
 	for _, s := range suites {
 		for _, w := range s.workloads {
-			assert.Regexp(t, `\| `+w.nameWith(max(s.nodes, 1))+` \| [^|]+ \| [0-9]`, out.String())
+			if w.link == 0 {
+				assert.Regexp(t, `\| `+w.nameWith(max(s.nodes, 1))+` \| [^|]+ \| [0-9]`, out.String())
+			}
 		}
 	}
 	requireNothingLeft(t, o, dir)

@@ -27,6 +27,7 @@ type workload struct {
 	warmUps []*job // only for Kafka
 	before  []job  // run first, and are not measured
 	cold    bool   // the job starts with a restarted server and an empty page cache
+	link    int64  // bytes per second to which each node's link is limited during the job; 0: no limit
 	writes  bool   // the result depends on syncing, so zue-nosync and kafka-sync run it too
 }
 
@@ -106,6 +107,23 @@ var suites = []suite{
 	// Reads from disk: 1,000 partitions with 1 record per batch, and 100 partitions with 16.
 	coldSuite(1000, 1),
 	coldSuite(100, 16),
+	linksSuite(0, workload{name: "links-replay", job: job{Kind: "spread", Topic: "history"}}),
+	linksSuite(3, workload{
+		name: "links-stream", warmUps: forProducers,
+		job: job{Kind: "stream-beside", ColdTopic: "history", Partitions: 12, Size: 1024},
+	}),
+	linksSuite(3, workload{
+		name: "links-single-64", warmUps: forProducers,
+		job: job{Kind: "single-beside", ColdTopic: "history", Clients: 64, Partitions: 12, Size: 100},
+	}),
+}
+
+// linksSuite returns a suite in which w replays the topic "history" from nodes whose links are limited. The topic is
+// written before the limits apply.
+func linksSuite(nodes int, w workload) suite {
+	w.link = 20_000_000
+	w.before = []job{{Kind: "fill", Topic: "history", Partitions: 12, Size: 1024, Batch: 100, Bytes: 480_000_000}}
+	return suite{nodes: nodes, workloads: []workload{w}}
 }
 
 // coldSuite returns the workloads that fill a topic and then read it with an empty page cache. batch is the number of
@@ -135,6 +153,11 @@ type session struct {
 	system    system
 	nodes     int
 	workloads []workload
+}
+
+// limitsLinks reports whether the session's nodes need network links of their own.
+func (s session) limitsLinks() bool {
+	return slices.ContainsFunc(s.workloads, func(w workload) bool { return w.link > 0 })
 }
 
 // sessions returns the clusters to start, with their workloads, for one pass over the selected benchmarks. Zue and

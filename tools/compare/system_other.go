@@ -5,6 +5,7 @@ package main
 import (
 	"context"
 	"errors"
+	"os"
 	"os/exec"
 )
 
@@ -17,3 +18,13 @@ func command(ctx context.Context, args ...string) *exec.Cmd {
 }
 
 func evict(string) error { return errNeedsLinux }
+
+type namespace struct{ file *os.File }
+
+func newNamespace() (namespace, error) { return namespace{}, errNeedsLinux }
+
+func (namespace) do(f func() error) error { return f() }
+
+func (namespace) run(context.Context, ...string) error { return errNeedsLinux }
+
+func (namespace) path() string { return "" }
