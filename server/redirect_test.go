@@ -3,9 +3,13 @@ package server
 import (
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"slices"
+	"sync"
+	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -46,8 +50,8 @@ func newJavaReplayer(t *testing.T, n *testNode) *replayer {
 	return newReplayer(t, dial(t, n.addr), "apache-kafka-java", "4.4.0")
 }
 
-// fetch fetches one batch of each of the first partitions, from the given offsets, without waiting.
-func (r *replayer) fetch(offsets ...int64) []kmsg.FetchResponseTopicPartition {
+// request returns a request for one batch of each of the first partitions, from the given offsets, without a wait.
+func (r *replayer) request(offsets ...int64) *kmsg.FetchRequest {
 	topic := kmsg.FetchRequestTopic{Topic: "history"}
 	for i, offset := range offsets {
 		p := kmsg.NewFetchRequestTopicPartition()
@@ -55,11 +59,14 @@ func (r *replayer) fetch(offsets ...int64) []kmsg.FetchResponseTopicPartition {
 		p.PartitionMaxBytes = historyRecordSize * 3 / 2
 		topic.Partitions = append(topic.Partitions, p)
 	}
-	request := &kmsg.FetchRequest{
+	return &kmsg.FetchRequest{
 		Version: 12, ReplicaID: -1, SessionEpoch: -1, MaxBytes: 50 << 20, Rack: r.rack,
 		Topics: []kmsg.FetchRequestTopic{topic},
 	}
-	return askKafka[*kmsg.FetchResponse](r.t, r.conn, request).Topics[0].Partitions
+}
+
+func (r *replayer) fetch(offsets ...int64) []kmsg.FetchResponseTopicPartition {
+	return askKafka[*kmsg.FetchResponse](r.t, r.conn, r.request(offsets...)).Topics[0].Partitions
 }
 
 // replicas fetches, and returns the preferred read replica of each partition. It checks that there is no error, and
@@ -73,6 +80,15 @@ func (r *replayer) replicas(offsets ...int64) (replicas []int32) {
 		replicas = append(replicas, p.PreferredReadReplica)
 	}
 	return replicas
+}
+
+// spread starts a replay, and returns the replicas in the response to its second fetch. The first is always served.
+func (r *replayer) spread(offsets ...int64) []int32 {
+	r.t.Helper()
+	if first := r.replicas(offsets...); r.rack == "" {
+		require.Equal(r.t, allFrom[int32](stays), first)
+	}
+	return r.replicas(offsets...)
 }
 
 // allFrom returns the same offset, or the same replica, for all partitions of "history".
@@ -107,7 +123,7 @@ func (c *testCluster) awaitSpread(t *testing.T, rack string, before func(), want
 		r := newJavaReplayer(t, c.nodes[0])
 		defer r.conn.Close()
 		r.rack = rack
-		if got := slices.Sorted(slices.Values(r.replicas(allFrom[int64](0)...))); !slices.Equal(got, want) {
+		if got := slices.Sorted(slices.Values(r.spread(allFrom[int64](0)...))); !slices.Equal(got, want) {
 			return fmt.Errorf("%v, not %v", got, want)
 		}
 		return nil
@@ -129,22 +145,27 @@ func TestReplaysAreSpread(t *testing.T) {
 	})
 	t.Run("a consumer that is not far behind stays", func(t *testing.T) {
 		for _, offset := range []int64{historyRecords / 2, historyRecords - 1, historyRecords} {
-			require.Equal(t, nowhere, newJavaReplayer(t, leader).replicas(allFrom(offset)...))
+			require.Equal(t, nowhere, newJavaReplayer(t, leader).spread(allFrom(offset)...))
 		}
 	})
 	t.Run("a partition at the tail stays", func(t *testing.T) {
 		for i := range historyPartitions {
 			offsets := slices.Clone(start)
 			offsets[i] = historyRecords - 2
-			replicas := newJavaReplayer(t, leader).replicas(offsets...)
+			replicas := newJavaReplayer(t, leader).spread(offsets...)
 			require.NotEqual(t, nowhere, replicas)
 			require.EqualValues(t, stays, replicas[i])
 		}
 	})
 	t.Run("a consumer that returns is served", func(t *testing.T) {
 		r := newJavaReplayer(t, leader)
-		require.NotEqual(t, nowhere, r.replicas(start...))
+		require.NotEqual(t, nowhere, r.spread(start...))
 		require.Equal(t, nowhere, r.replicas(start...))
+	})
+	t.Run("a client that does not track the leader stays", func(t *testing.T) {
+		r := newJavaReplayer(t, leader)
+		r.epoch = -1
+		require.Equal(t, nowhere, r.spread(start...))
 	})
 	t.Run("libraries", func(t *testing.T) {
 		for _, library := range []struct {
@@ -162,16 +183,15 @@ func TestReplaysAreSpread(t *testing.T) {
 			{"confluent-kafka-python", "2.16.2-rdkafka-2.16.2", true},
 			{"sarama", "v9.0.0", false},
 		} {
-			replicas := newReplayer(t, dial(t, leader.addr), library.name, library.version).replicas(start...)
+			replicas := newReplayer(t, dial(t, leader.addr), library.name, library.version).spread(start...)
 			require.Equal(t, library.moves, !slices.Equal(nowhere, replicas), "%v", library)
 		}
 	})
 	t.Run("a follower sends back what has caught up", func(t *testing.T) {
 		r := newJavaReplayer(t, follower)
 		require.Equal(t, []int32{stays, stays, 1}, r.replicas(0, historyRecords-1, historyRecords))
-		// A consumer that keeps finding new records at the end returns too.
-		require.Equal(t, []int32{stays}, r.replicas(historyRecords-1))
-		require.Equal(t, []int32{1}, r.replicas(historyRecords-1))
+		// A partition in which the consumer keeps finding new records at the end returns too.
+		require.Equal(t, []int32{stays, 1}, r.replicas(1, historyRecords-1))
 	})
 	t.Run("a follower leaves errors to the leader", func(t *testing.T) {
 		require.Equal(t, []int32{1}, newJavaReplayer(t, follower).replicas(historyRecords+1))
@@ -199,6 +219,27 @@ func TestReplaysAreSpread(t *testing.T) {
 		c.nodes[2].stop()
 		c.awaitSpread(t, "", nil, stays, stays, stays, 2, 2, 2)
 	})
+	t.Run("a follower without a cluster hangs up on a consumer at its end", func(t *testing.T) {
+		r := newJavaReplayer(t, follower)
+		leader.stop()
+		c.awaitWarning(follower, "no leader is known")
+		var closed atomic.Bool
+		var reading sync.WaitGroup
+		reading.Go(func() {
+			_, _ = io.Copy(io.Discard, r.conn) // until the connection ends
+			closed.Store(true)
+		})
+		defer reading.Wait()
+		defer r.conn.Close()
+		require.NoError(t, r.conn.SetDeadline(time.Time{}))
+		request := new(kmsg.RequestFormatter).AppendRequest(nil, r.request(historyRecords), 1)
+		c.eventually("a closed connection", func() error {
+			if _, err := r.conn.Write(request); err != nil || closed.Load() {
+				return nil
+			}
+			return errors.New("it is still open")
+		})
+	})
 }
 
 // The partitions of a consumer with a quota stay together, because each node would grant it the whole rate.
@@ -211,7 +252,7 @@ func TestReplayWithQuotaIsNotSpread(t *testing.T) {
 	isSpread := func(user string) bool {
 		conn := c.rawKafka(user)
 		defer conn.Close()
-		replicas := newReplayer(t, conn, "apache-kafka-java", "4.4.0").replicas(allFrom[int64](0)...)
+		replicas := newReplayer(t, conn, "apache-kafka-java", "4.4.0").spread(allFrom[int64](0)...)
 		return !slices.Equal(replicas, allFrom[int32](stays))
 	}
 	c.eventually("followers that are in sync", func() error {
@@ -221,6 +262,18 @@ func TestReplayWithQuotaIsNotSpread(t *testing.T) {
 		return nil
 	})
 	require.False(t, isSpread("reader"))
+
+	// A consumer that is on a follower when it gets its quota is sent back.
+	c.whole(c.led.Status().EndOffset)
+	conn := dial(t, c.followers(c.led)[0].addr)
+	authenticateKafka(t, conn, "reader")
+	r := newReplayer(t, conn, "apache-kafka-java", "4.4.0")
+	c.eventually("the return to the leader", func() error {
+		if got := r.replicas(0); got[0] != int32(c.led.id) {
+			return fmt.Errorf("the preferred replica is %d", got[0])
+		}
+		return nil
+	})
 }
 
 func TestSpreadingCanBeTurnedOff(t *testing.T) {
@@ -232,5 +285,5 @@ func TestSpreadingCanBeTurnedOff(t *testing.T) {
 	// Racks still work, and show that the leader knows both followers to be in sync.
 	c.awaitSpread(t, "rack2", nil, allFrom[int32](2)...)
 	c.awaitSpread(t, "rack3", nil, allFrom[int32](3)...)
-	require.Equal(t, allFrom[int32](stays), newJavaReplayer(t, c.nodes[0]).replicas(allFrom[int64](0)...))
+	require.Equal(t, allFrom[int32](stays), newJavaReplayer(t, c.nodes[0]).spread(allFrom[int64](0)...))
 }

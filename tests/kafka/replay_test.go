@@ -29,6 +29,8 @@ const (
 	historyRecordSize = 400_000
 	// A record that is appended later is so small that the leader does not count as busy, which would change the follower.
 	tailRecordSize = 50_000
+	// The leader serves the first fetch itself, which has up to 1 MiB.
+	firstFetchRecords = 2
 	// A closed gate stops each connection after this many bytes, which is in the middle of a replay.
 	heldAfter = 5 << 20
 )
@@ -150,11 +152,11 @@ func (c *replayCluster) append(records, size int) {
 func (c *replayCluster) awaitSpreading() {
 	c.eventually("a replay on the follower", func(ctx context.Context) error {
 		before := c.gates[c.follower].bytes.Load()
-		if _, _, err := fetchAll(ctx, []string{c.gates[0].address}, c.topic, 1); err != nil {
+		if _, _, err := fetchAll(ctx, []string{c.gates[0].address}, c.topic, firstFetchRecords+1); err != nil {
 			return err
 		}
 		if c.gates[c.follower].bytes.Load() < before+historyRecordSize {
-			return fmt.Errorf("node %d has not served the first record", c.follower+1)
+			return fmt.Errorf("node %d has not served a record", c.follower+1)
 		}
 		return nil
 	})
@@ -236,7 +238,7 @@ func TestReplay(t *testing.T) {
 				return nil
 			})
 			replayed := follower.bytes.Load()
-			require.Greater(t, replayed-bytesBefore, int64(historyRecords*historyRecordSize))
+			require.Greater(t, replayed-bytesBefore, int64((historyRecords-firstFetchRecords)*historyRecordSize))
 			c.append(1, tailRecordSize)
 			wait()
 			require.Less(t, follower.bytes.Load()-replayed, int64(tailRecordSize), "the follower has served the tail")

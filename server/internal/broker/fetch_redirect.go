@@ -20,11 +20,13 @@ const (
 	// partitions that are at least minMovedBytes behind are then worth a move.
 	minReplayBytes = 32 << 20
 	minMovedBytes  = 1 << 20
-	// moveInterval is the least time between two moves of a consumer's partition to a follower. A consumer that returns
-	// sooner, for example because it cannot reach the follower, is served by the leader in the meantime.
-	moveInterval = time.Minute
-	// maxWaitAfterMove limits the long polls of a consumer that has moved partitions. A client has one fetch in flight
-	// for each node, so a partition that returns to the leader has to wait for the end of the current one.
+	// moveInterval is the least time between two moves of a consumer's partition to a follower. If the consumer returns
+	// without having read anything there, for example because it cannot reach the follower, the leader keeps the
+	// partition for failedMovePause instead.
+	moveInterval    = time.Minute
+	failedMovePause = 10 * time.Minute
+	// maxWaitAfterMove limits the long polls of a consumer while some of its partitions are on followers. A client has
+	// one fetch in flight for each node, so a partition that returns has to wait for the end of the current one.
 	maxWaitAfterMove = 500 * time.Millisecond
 	// busyAppendRate is the rate of appends, in bytes per second, from which replays are kept away from the nodes that
 	// appends have to wait for.
@@ -45,32 +47,65 @@ type Redirector struct {
 	// because the leader may be configured differently.
 	StaysWithLeader bool
 
-	// movedAt has the times at which the leader last moved partitions, and is nil until the first move. To bound the
-	// memory, partitions whose numbers differ by a multiple of the length share an element, which at worst delays a move.
-	movedAt *[128]time.Time
-	// wasAtEnd says that the previous response reached the end of all its partitions.
-	wasAtEnd bool
+	// served says that the connection has had a response with records.
+	served bool
+	// moves is nil until the leader has moved a partition.
+	moves *[trackedPartitions]move
+	// wasAtEnd says for each partition whether its previous response has reached its end.
+	wasAtEnd [trackedPartitions]bool
+}
+
+// trackedPartitions bounds the memory of a [Redirector]. Partitions whose numbers differ by a multiple of it share their
+// state, which at worst keeps one of them on the leader for longer.
+const trackedPartitions = 128
+
+// move describes the last move of a partition to a follower.
+type move struct {
+	partition uint32
+	away      bool      // the consumer has not returned yet
+	offset    uint64    // from which it was to continue
+	notBefore time.Time // the earliest time for the next move
 }
 
 // limitWait returns for how long the consumer's fetch may wait for records. r may be nil.
 func (r *Redirector) limitWait(wait time.Duration) time.Duration {
-	if r == nil || r.movedAt == nil {
+	if r == nil || r.moves == nil || !slices.ContainsFunc(r.moves[:], func(m move) bool { return m.away }) {
 		return wait
 	}
 	return min(wait, maxWaitAfterMove)
 }
 
-// movedRecently reports whether the leader has moved a partition of this consumer within the last moveInterval.
-func (r *Redirector) movedRecently(partition uint32) bool {
-	return r.movedAt != nil && time.Since(r.movedAt[int(partition)%len(r.movedAt)]) < moveInterval
+// mayMove reports whether the leader may move a partition to a follower now.
+func (r *Redirector) mayMove(partition uint32) bool {
+	// A client may close its idle connection while it waits for a follower in vain. It must then get some records on
+	// the new connection, on which its failed move is unknown.
+	if !r.served {
+		return false
+	}
+	return r.moves == nil || !time.Now().Before(r.moves[partition%trackedPartitions].notBefore)
 }
 
-// noteMove records that the leader has just moved a partition.
-func (r *Redirector) noteMove(partition uint32) {
-	if r.movedAt == nil {
-		r.movedAt = new([128]time.Time)
+// noteMove records that the leader has moved a partition, which the consumer has read up to offset.
+func (r *Redirector) noteMove(partition uint32, offset uint64) {
+	if r.moves == nil {
+		r.moves = new([trackedPartitions]move)
 	}
-	r.movedAt[int(partition)%len(r.movedAt)] = time.Now()
+	r.moves[partition%trackedPartitions] = move{partition, true, offset, time.Now().Add(moveInterval)}
+}
+
+// noteFetch records that the consumer is asking the leader for a partition, which ends any move of that partition.
+func (r *Redirector) noteFetch(partition uint32, offset uint64) {
+	if r.moves == nil {
+		return
+	}
+	m := &r.moves[partition%trackedPartitions]
+	if !m.away || m.partition != partition {
+		return
+	}
+	m.away = false
+	if offset == m.offset {
+		m.notBefore = time.Now().Add(failedMovePause)
+	}
 }
 
 // eligible returns those of the replicas that the consumer may be sent to: the ones in its rack, or all that it can
@@ -115,8 +150,15 @@ func (f *Fetch) readOrRedirect(r *Redirector) {
 	}
 }
 
+// hasQuota reports whether the consumer has a byte rate. Each node enforces that by itself, so a consumer that reads from
+// three nodes would get three times its rate.
+func (f *Fetch) hasQuota() bool { return f.caller.rate(api.ConsumerByteRate).Value != 0 }
+
 // sendToRack divides all partitions among the followers in the consumer's rack.
 func (f *Fetch) sendToRack(followers []cluster.ReadReplica) {
+	if f.hasQuota() {
+		followers = followers[:1]
+	}
 	for i := range f.Response {
 		if p := &f.Response[i]; p.Err == nil && !p.Diverged {
 			f.redirect(p, replicaFor(p, followers))
@@ -127,11 +169,10 @@ func (f *Fetch) sendToRack(followers []cluster.ReadReplica) {
 // spreadReplay divides the partitions of a consumer that is replaying history among the replicas, the first of which is
 // this node, the leader.
 func (f *Fetch) spreadReplay(r *Redirector, replicas []cluster.ReadReplica) {
-	if r.StaysWithLeader || len(replicas) < 2 || !f.isReplay() {
-		return
+	for i := range f.Response {
+		r.noteFetch(f.Response[i].Ref.number, f.Response[i].Offset)
 	}
-	// Each node enforces a quota by itself, so three nodes would give the consumer three times its rate.
-	if f.caller.rate(api.ConsumerByteRate).Value != 0 {
+	if r.StaysWithLeader || len(replicas) < 2 || !f.isReplay() || f.hasQuota() {
 		return
 	}
 	b := f.caller.broker
@@ -144,11 +185,15 @@ func (f *Fetch) spreadReplay(r *Redirector, replicas []cluster.ReadReplica) {
 	for i := range f.Response {
 		p := &f.Response[i]
 		node := replicaFor(p, replicas)
-		if node != b.Self && !r.movedRecently(p.Ref.number) && f.backlog(p) >= minMovedBytes {
+		if node != b.Self && p.tracksLeader() && r.mayMove(p.Ref.number) && f.backlog(p) >= minMovedBytes {
 			f.redirect(p, node)
+			f.spreadsReplay = true
 		}
 	}
 }
+
+// tracksLeader reports whether the client knows which node leads. Otherwise it has chosen its node itself.
+func (p *FetchPartition) tracksLeader() bool { return p.Epoch != NoEpoch }
 
 // isReplay reports whether the consumer is so far behind that other nodes should help to serve it.
 func (f *Fetch) isReplay() bool {
@@ -176,19 +221,20 @@ func (f *Fetch) backlog(p *Fetched) uint64 {
 }
 
 // sendBack runs on a follower. It returns a partition to the leader when the consumer has read all that this node has,
-// or when this node cannot read the partition.
+// when this node cannot read the partition, or when the consumer has been given a quota.
 //
 // The last records of a replay are still delivered. But if records arrive all the time, no fetch is ever empty, so a
 // consumer also counts as caught up if it reaches the end twice in a row.
 func (f *Fetch) sendBack(r *Redirector, leader core.NodeID) {
+	hasQuota := f.hasQuota()
 	for i := range f.Response {
 		p := &f.Response[i]
-		switch {
-		case p.Epoch == NoEpoch:
-			// The client does not track the leader, so it has chosen this node itself.
-		case errors.Is(p.Err, errcode.FencedEpoch):
-			// The client must learn of the new leader, to which it then moves anyway.
-		case !hasBacklog(*p) && (p.Bytes == 0 || r.wasAtEnd):
+		// After FencedEpoch, the client must learn of the new leader, to which it then moves anyway.
+		if !p.tracksLeader() || errors.Is(p.Err, errcode.FencedEpoch) {
+			continue
+		}
+		caughtUp := !hasBacklog(*p) && (p.Bytes == 0 || r.wasAtEnd[p.Ref.number%trackedPartitions])
+		if caughtUp || hasQuota {
 			f.redirect(p, leader)
 		}
 	}
@@ -214,17 +260,30 @@ func (f *Fetch) redirect(p *Fetched, node core.NodeID) {
 // noteRedirects records the redirects of a response that is final. Until then, a fetch may be read several times.
 func (f *Fetch) noteRedirects(r *Redirector) {
 	b := f.caller.broker
-	r.wasAtEnd = !slices.ContainsFunc(f.Response, hasBacklog)
+	r.served = r.served || f.recordBytes > 0
 	for i := range f.Response {
 		p := &f.Response[i]
+		r.wasAtEnd[p.Ref.number%trackedPartitions] = p.Replica == 0 && !p.hasMore()
 		if p.Replica == 0 {
 			continue
 		}
 		b.traffic.redirects.Add(1)
-		if f.caller.Leads() {
-			r.noteMove(p.Ref.number)
+		if f.spreadsReplay {
+			r.noteMove(p.Ref.number, p.Offset)
 		}
 	}
+}
+
+// IsStranded reports whether a consumer that may have been sent to this node has a partition without records, while the
+// node is cut off from its cluster. The node cannot name a leader then, but the consumer returns to the one that it
+// knows if the connection is closed. It may be called after Finish.
+func (f *Fetch) IsStranded() bool {
+	r := f.options.Redirector
+	if r == nil || !r.Movable || f.caller.Leads() {
+		return false
+	}
+	getsNothing := func(p Fetched) bool { return p.tracksLeader() && p.Bytes == 0 && !hasBacklog(p) }
+	return slices.ContainsFunc(f.Response, getsNothing) && f.caller.CheckConnected() != nil
 }
 
 // spareFollowers returns those of the replicas that a quorum can do without, but at least one. The first replica is the
@@ -263,10 +322,14 @@ func (s *loadSampler) sample(now time.Time, appendedBytes func() uint64) writeLo
 		return s.load
 	}
 	appended := appendedBytes()
+	growth := float64(appended - s.appendedBytes)
 	switch {
-	case float64(appended-s.appendedBytes) < busyAppendRate*elapsed.Seconds():
+	case elapsed > maxInterval && growth >= busyAppendRate:
+		// The average over so long a time would hide producers that have just started.
+		s.load = maybeBusy
+	case growth < busyAppendRate*elapsed.Seconds():
 		s.load = idle
-	case s.load == idle || elapsed > maxInterval:
+	case s.load == idle:
 		s.load = maybeBusy
 	default:
 		s.load = busy

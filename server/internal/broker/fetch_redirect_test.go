@@ -17,7 +17,10 @@ func TestWriteLoad(t *testing.T) {
 		bytesPerSecond float64
 		want           writeLoad
 	}{
-		{time.Hour, slow, idle},
+		{time.Hour, 1, idle},
+		{10 * time.Second, slow, idle},
+		{time.Hour, slow, maybeBusy}, // all of it may have been appended in the last minutes
+		{time.Second, 0, idle},
 		{time.Minute, fast, maybeBusy},
 		{time.Second, 0, idle}, // the burst was over
 		{time.Second, fast, maybeBusy},
@@ -32,17 +35,29 @@ func TestWriteLoad(t *testing.T) {
 	}
 }
 
-func TestMovesAreRememberedForAMinute(t *testing.T) {
+func TestPausesBetweenMoves(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
+		const partition, other, longWait = 7, 8, time.Hour
 		var r Redirector
-		require.False(t, r.movedRecently(7))
-		require.Equal(t, time.Minute, r.limitWait(time.Minute))
-		r.noteMove(7)
-		require.Equal(t, maxWaitAfterMove, r.limitWait(time.Minute))
-		time.Sleep(moveInterval - time.Second)
-		require.True(t, r.movedRecently(7))
-		require.False(t, r.movedRecently(8))
-		time.Sleep(time.Second)
-		require.False(t, r.movedRecently(7))
+		requirePause := func(pause time.Duration) {
+			time.Sleep(pause - time.Second)
+			require.False(t, r.mayMove(partition))
+			require.True(t, r.mayMove(other))
+			time.Sleep(time.Second)
+			require.True(t, r.mayMove(partition))
+		}
+		r.served = true
+		r.noteMove(partition, 100)
+		r.noteFetch(partition+trackedPartitions, 100)
+		require.Equal(t, maxWaitAfterMove, r.limitWait(longWait))
+		r.noteFetch(partition, 101)
+		require.Equal(t, longWait, r.limitWait(longWait))
+		requirePause(moveInterval)
+
+		// The pause after a failed move begins with the return, however long the consumer has tried.
+		r.noteMove(partition, 200)
+		time.Sleep(time.Hour)
+		r.noteFetch(partition, 200)
+		requirePause(failedMovePause)
 	})
 }

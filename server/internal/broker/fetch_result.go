@@ -54,6 +54,7 @@ type fetchResult struct {
 	misfits        int  // number of partitions whose next batch did not fit
 	downloadFailed bool // a read from tiered storage has failed, so the fetch waits for no further download
 	full           bool // no more records can be added
+	spreadsReplay  bool // the leader moves partitions of a replay to followers
 	respondNow     bool // waiting is useless: there is an error, or there are records that do not fit
 }
 

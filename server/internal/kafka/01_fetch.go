@@ -146,7 +146,7 @@ func (s *session) finishLongPoll() error {
 	for i := range fetched {
 		fetched[i].Err = cmp.Or(fetchErr, fetched[i].Err)
 	}
-	s.closing = s.isStranded(fetched)
+	s.closing = encoder.IsStranded()
 	// From version 16 on, the response can name the current leader (KIP-951).
 	if encoder.version >= 16 && slices.ContainsFunc(fetched, wrongLeader) {
 		encoder.cluster = new(s.clusterView())

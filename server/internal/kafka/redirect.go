@@ -57,11 +57,3 @@ func (s *session) redirectorFor(r *kmsg.FetchRequest) *broker.Redirector {
 	}
 	return &s.redirector
 }
-
-// isStranded reports whether a consumer that may have been sent here gets no records, because this node has been cut
-// off from its cluster. The node cannot name a leader then, but the consumer returns to the one that it knows when the
-// connection is closed.
-func (s *session) isStranded(fetched []broker.Fetched) bool {
-	failed := func(p broker.Fetched) bool { return p.Err != nil && p.Epoch != broker.NoEpoch }
-	return s.redirector.Movable && slices.ContainsFunc(fetched, failed) && s.caller.CheckConnected() != nil
-}
