@@ -27,7 +27,8 @@ const (
 	// The history has 40 MB, which is enough for the leader to treat its consumers as replaying.
 	historyRecords    = 100
 	historyRecordSize = 400_000
-	// A record that is appended later is so small that the leader does not count as busy, which would change the follower.
+	// A record that is appended later is so small that the leader does not count as busy, which would change the
+	// follower.
 	tailRecordSize = 50_000
 	// The leader serves the first fetch itself, which has up to 1 MiB.
 	firstFetchRecords = 2

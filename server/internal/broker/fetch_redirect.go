@@ -55,8 +55,8 @@ type Redirector struct {
 	wasAtEnd [trackedPartitions]bool
 }
 
-// trackedPartitions bounds the memory of a [Redirector]. Partitions whose numbers differ by a multiple of it share their
-// state, which at worst keeps one of them on the leader for longer.
+// trackedPartitions bounds the memory of a [Redirector]. Partitions whose numbers differ by a multiple of it share
+// their state, which at worst keeps one of them on the leader for longer.
 const trackedPartitions = 128
 
 // move describes the last move of a partition to a follower.
@@ -150,8 +150,8 @@ func (f *Fetch) readOrRedirect(r *Redirector) {
 	}
 }
 
-// hasQuota reports whether the consumer has a byte rate. Each node enforces that by itself, so a consumer that reads from
-// three nodes would get three times its rate.
+// hasQuota reports whether the consumer has a byte rate. Each node enforces that by itself, so a consumer that reads
+// from three nodes would get three times its rate.
 func (f *Fetch) hasQuota() bool { return f.caller.rate(api.ConsumerByteRate).Value != 0 }
 
 // sendToRack divides all partitions among the followers in the consumer's rack.
