@@ -70,7 +70,7 @@ func parseFlags(args []string) (o options, err error) {
 	names := flags.String("systems", "zue,kafka",
 		"`columns` of the table: any of zue, kafka, zue-nosync and kafka-sync")
 	workloads := flags.String("workloads", "",
-		"run only the workloads whose name, such as stream-100B/3, matches this `regexp` (default all)")
+		"run only the workloads whose name, such as stream-100B/3, begins with this `regexp` (default all)")
 	bytes := flags.String("bytes", "2GiB", "`size` of each cold topic")
 	flags.IntVar(&o.passes, "passes", 3, "`number` of times that each workload runs")
 	flags.DurationVar(&o.duration, "duration", 4*time.Second,
@@ -105,7 +105,7 @@ func parseFlags(args []string) (o options, err error) {
 		return o, fmt.Errorf("-bytes %s: must be a size such as 2GiB", *bytes)
 	}
 	o.bytes = int64(size)
-	if o.workloads, err = regexp.Compile(*workloads); err != nil {
+	if o.workloads, err = regexp.Compile("^(?:" + *workloads + ")"); err != nil {
 		return o, fmt.Errorf("-workloads: %w", err)
 	}
 	if len(o.sessions()) == 0 {
