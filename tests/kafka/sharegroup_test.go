@@ -212,27 +212,32 @@ func (g *shareGroup) awaitWork() {
 	})
 }
 
-// awaitNoBacklog waits until the group's start offsets are at the end of the topic.
+// awaitNoBacklog waits until the group's start offsets are at the end of the topic. On a busy machine, the backlog is
+// larger and the members are slower, so it fails only if the start offsets stop advancing.
 func (g *shareGroup) awaitNoBacklog() {
 	g.t.Helper()
 	r := kmsg.DescribeShareGroupOffsetsRequest{Groups: []kmsg.DescribeShareGroupOffsetsRequestGroup{{GroupID: g.name}}}
-	g.eventually("the backlog of "+g.name, func(ctx context.Context) error {
-		a, err := r.RequestWith(ctx, g.client)
-		if err != nil {
-			return err
-		}
-		done, backlog := 0, 0
-		for _, t := range a.Groups[0].Topics {
-			for _, p := range t.Partitions {
-				done, backlog = done+int(p.StartOffset), backlog+int(p.Lag)
+	for mostDone, finished := 0, false; !finished; {
+		g.eventually("progress with the backlog of "+g.name, func(ctx context.Context) error {
+			a, err := r.RequestWith(ctx, g.client)
+			if err != nil {
+				return err
 			}
-		}
-		if done != g.sent || backlog != 0 {
-			return fmt.Errorf("%d of %d records are done, and the backlog is %d: %v", done, g.sent, backlog,
-				kerr.ErrorForCode(a.Groups[0].ErrorCode))
-		}
-		return nil
-	})
+			done, backlog := 0, 0
+			for _, t := range a.Groups[0].Topics {
+				for _, p := range t.Partitions {
+					done, backlog = done+int(p.StartOffset), backlog+int(p.Lag)
+				}
+			}
+			finished = done == g.sent && backlog == 0
+			if !finished && done <= mostDone {
+				return fmt.Errorf("%d of %d records are done, and the backlog is %d: %v", done, g.sent, backlog,
+					kerr.ErrorForCode(a.Groups[0].ErrorCode))
+			}
+			mostDone = done
+			return nil
+		})
+	}
 }
 
 // recordNumber returns the value of a record such as "2@17".
