@@ -243,8 +243,8 @@ func (s *segment) read(offset uint64, z *decompressionCache, rec *Record) (err e
 		return err
 	}
 	err = e.read(offset, z, rec)
-	if err == nil {
-		return nil
+	if err == nil || errors.Is(err, batch.ErrStub) {
+		return err
 	}
 	if errors.Is(err, ErrNoRecord) {
 		mayBeImported := Kind(e.header.Kind) == KindBatches

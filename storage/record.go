@@ -23,7 +23,8 @@ import (
 // It verifies the batch's checksum, unless the batch is long and an earlier call has verified it in the last 10
 // seconds.
 //
-// Errors: ErrNoRecord if the log does not have the record; the error of reserve; and those of [Log.ReadPartition].
+// Errors: ErrNoRecord if the log does not have the record; batch.ErrStub if it has only a stub for it; the error of
+// reserve; and those of [Log.ReadPartition].
 func (l *Log) ReadPartitionRecord(
 	partition uint32, offset uint64, reserve func(bytes int) error,
 ) (rec Record, b PartitionBatch, _ Lease, err error) {
@@ -123,8 +124,9 @@ func (s *segment) readRecord(
 	if err == nil {
 		err = findRecord(&records, b.index.positionBefore(offset-row.BaseOffset), offset, rec)
 	}
-	// Any error means damage, except that reserve has refused the memory or that the offset has no record.
-	if err != nil && !errors.Is(err, errMemoryRefused) && !errors.Is(err, ErrNoRecord) {
+	// Any error means damage, except that reserve has refused the memory or that the log does not have the record.
+	notInLog := errors.Is(err, ErrNoRecord) || errors.Is(err, batch.ErrStub)
+	if err != nil && !errors.Is(err, errMemoryRefused) && !notInLog {
 		err = s.corruptBatch(row, err)
 	}
 	return PartitionBatch{Offset: row.BaseOffset, Checksum: row.Checksum, Body: body}, err

@@ -170,6 +170,9 @@ func firstInBatch(
 	if err != nil || batchHeader.MaxTimestamp < ms {
 		return 0, false, err
 	}
+	if batch.IsStub(body) {
+		return baseOffset, true, nil // the timestamps of its records are not in the log
+	}
 	records, err := z.cache.reader(batchIDOf(h, baseOffset), baseOffset, body, z.reserve)
 	if err == nil && recordPos > 0 {
 		err = records.Seek(recordPos)

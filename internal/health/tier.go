@@ -17,7 +17,7 @@ func (c *Cluster) Tier() (found []Problem) {
 	add := func(format string, args ...any) { found = append(found, Problem{Text: fmt.Sprintf(format, args...)}) }
 	for _, n := range c.Nodes {
 		if n.Status != nil && n.Status.Bucket != nil && n.Status.Bucket.Tier.ReadProblem != "" {
-			add("node %d: its last read of tiered records has failed (%s): check the bucket, "+
+			add("node %d: its last read of records in the bucket has failed (%s): check the bucket, "+
 				"the credentials and the network", n.ID, n.Status.Bucket.Tier.ReadProblem)
 		}
 	}
@@ -42,11 +42,24 @@ func (c *Cluster) Tier() (found []Problem) {
 		add("the former bucket is still needed, with %s left to copy: keep it, and --former-bucket",
 			units.Count(t.ObjectsToCopy, "object"))
 	}
+	if n := b.Tier.Direct.FoldersToCopy; n > 0 {
+		add("the former bucket is still needed, with %s of direct topics left to copy: keep it, and --former-bucket",
+			units.Count(n, "folder"))
+	}
+	if b.Tier.Direct.Problem != "" {
+		add("the bundles of direct topics could not be copied or deleted (%s): check the bucket, and the permissions "+
+			"to read, write, list and delete", b.Tier.Direct.Problem)
+	}
 	return found
 }
 
-// tierWarning returns a warning if tiered objects are missing from the bucket, and "" otherwise. b may be nil.
+// tierWarning returns a warning if tiered objects or bundles are missing from the bucket, and "" otherwise. b may be
+// nil.
 func tierWarning(b *api.BucketStatus) string {
+	if b != nil && b.Tier.Direct.Damage != "" {
+		return fmt.Sprintf("the bucket %s is missing records of a direct topic (%s): "+
+			"put them back, name their prefix in --former-bucket, or trim past them", b.Location, b.Tier.Direct.Damage)
+	}
 	if b == nil || b.Tier.Missing == 0 {
 		return ""
 	}
@@ -73,14 +86,14 @@ func (c *Cluster) OnlyAccessToBucket(leaving ...uint16) string {
 			return ""
 		case !leaves:
 			othersLackAccess = true
-		case sees && b.Tier.Objects > 0:
+		case sees && (b.Tier.Objects > 0 || b.Tier.Direct.Topics > 0):
 			leavingWithAccess = n.ID
 		}
 	}
 	if leavingWithAccess == 0 || !othersLackAccess {
 		return ""
 	}
-	return fmt.Sprintf("node %d sees the bucket with the only copy of the tiered records, "+
+	return fmt.Sprintf("node %d sees the bucket with the only copy of the tiered or direct records, "+
 		"and the remaining nodes do not: give them the same bucket first", leavingWithAccess)
 }
 

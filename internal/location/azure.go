@@ -108,11 +108,13 @@ func (s azureService) delete(ctx context.Context, key string) error {
 	return azureError(err)
 }
 
-// list returns one page of the objects whose keys begin with prefix. The unnamed parameter is a key after which the
-// listing may start. It is ignored, because this version of Azure's API has no such option.
-func (s azureService) list(ctx context.Context, prefix, _ string, token pageToken) (page, error) {
+// list returns one page of a listing. It ignores l.afterKey, because this version of Azure's API has no such option.
+func (s azureService) list(ctx context.Context, l listing, token pageToken) (page, error) {
+	if l.foldersOnly {
+		return s.listFolders(ctx, l, token)
+	}
 	options := &container.ListBlobsFlatOptions{
-		Prefix:  &prefix,
+		Prefix:  &l.prefix,
 		Marker:  optional(token.marker),
 		Include: container.ListBlobsInclude{Metadata: true},
 	}
@@ -135,6 +137,23 @@ func (s azureService) list(ctx context.Context, prefix, _ string, token pageToke
 			Size:     valueOf(properties.ContentLength),
 			Modified: valueOf(properties.LastModified),
 		})
+	}
+	return p, nil
+}
+
+// listFolders returns one page of a listing of folders.
+func (s azureService) listFolders(ctx context.Context, l listing, token pageToken) (page, error) {
+	options := &container.ListBlobsHierarchyOptions{Prefix: &l.prefix, Marker: optional(token.marker)}
+	out, err := s.client().NewListBlobsHierarchyPager(*l.delimiter(), options).NextPage(ctx)
+	if err != nil {
+		return page{}, azureError(err)
+	}
+	if out.Segment == nil {
+		return page{}, errNotListing
+	}
+	p := page{next: pageToken{marker: valueOf(out.NextMarker)}}
+	for _, folder := range out.Segment.BlobPrefixes {
+		p.objects = append(p.objects, bucket.Object{Key: valueOf(folder.Name)})
 	}
 	return p, nil
 }

@@ -32,9 +32,8 @@ type service interface {
 	put(ctx context.Context, key string, size int64, write func(io.Writer) error) error
 	// get requests a range of an object. A length of 0 means up to the end.
 	get(ctx context.Context, key string, offset, length int64) (objectResponse, error)
-	// list returns the page of a listing that begins at token, which is empty for the first page. It may omit the keys
-	// up to afterKey, but need not.
-	list(ctx context.Context, prefix, afterKey string, token pageToken) (page, error)
+	// list returns the page of a listing that begins at token, which is empty for the first page.
+	list(ctx context.Context, l listing, token pageToken) (page, error)
 	delete(ctx context.Context, key string) error
 }
 
@@ -42,6 +41,23 @@ type service interface {
 type batchDeleter interface {
 	// deleteBatch returns the keys that the provider reports as deleted: none if the request fails.
 	deleteBatch(ctx context.Context, keys []string) map[string]bool
+}
+
+// listing says which objects to list.
+type listing struct {
+	prefix   string
+	afterKey string // the provider may omit the keys up to this one, but need not
+	// foldersOnly asks for the folders right below prefix, instead of the objects in them. Each is returned like an
+	// object whose key ends with a slash.
+	foldersOnly bool
+}
+
+// delimiter returns the parameter of this name in the APIs of S3 and Azure.
+func (l listing) delimiter() *string {
+	if l.foldersOnly {
+		return new("/")
+	}
+	return nil
 }
 
 // page is a part of a listing. It can be empty although further pages follow.
@@ -111,7 +127,7 @@ func (b *remote) List(ctx context.Context, dir, afterKey string) ([]bucket.Objec
 	if afterKey != "" {
 		afterKey = b.wholeKey(afterKey)
 	}
-	objects, err := b.listPages(ctx, dir, prefix, afterKey)
+	objects, err := b.listPages(ctx, dir, listing{prefix: prefix, afterKey: afterKey})
 	if err != nil {
 		return nil, err
 	}
@@ -127,8 +143,21 @@ func (b *remote) List(ctx context.Context, dir, afterKey string) ([]bucket.Objec
 	return slices.CompactFunc(objects, func(x, y bucket.Object) bool { return x.Key == y.Key }), nil
 }
 
+// ListFolders implements [bucket.FolderLister]. It also works if the provider ignores the delimiter.
+func (b *remote) ListFolders(ctx context.Context, dir string) (names []string, err error) {
+	prefix := b.wholeKey(dir) + "/"
+	objects, err := b.listPages(ctx, dir, listing{prefix: prefix, foldersOnly: true})
+	for _, o := range objects {
+		if name, _, nested := strings.Cut(strings.TrimPrefix(o.Key, prefix), "/"); nested {
+			names = append(names, name)
+		}
+	}
+	slices.Sort(names)
+	return slices.Compact(names), err
+}
+
 // listPages returns the objects on all pages of a listing, with their full keys. name identifies the listing in errors.
-func (b *remote) listPages(ctx context.Context, name, prefix, afterKey string) ([]bucket.Object, error) {
+func (b *remote) listPages(ctx context.Context, name string, l listing) ([]bucket.Object, error) {
 	var objects []bucket.Object
 	var token pageToken
 	requested := map[pageToken]bool{}
@@ -137,8 +166,8 @@ func (b *remote) listPages(ctx context.Context, name, prefix, afterKey string) (
 		requested[token] = true
 		var p page
 		err := b.try(ctx, "list", name, func() (err error) {
-			p, err = b.service.list(ctx, prefix, afterKey, token)
-			return cmp.Or(err, p.check(prefix))
+			p, err = b.service.list(ctx, l, token)
+			return cmp.Or(err, p.check(l.prefix))
 		})
 		if err != nil {
 			return nil, err
@@ -175,7 +204,7 @@ func (b *remote) confirmMissing(ctx context.Context, key string, err error) erro
 		return err
 	}
 	whole := b.wholeKey(key)
-	objects, listErr := b.listPages(ctx, key, whole, "")
+	objects, listErr := b.listPages(ctx, key, listing{prefix: whole})
 	if listErr != nil {
 		return listErr
 	}

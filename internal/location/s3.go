@@ -284,13 +284,13 @@ func (s *s3Service) deleteBatch(ctx context.Context, keys []string) map[string]b
 // list returns one page of the objects whose keys begin with prefix. It tries ListObjectsV2 first. If the provider
 // rejects that, listV1.run calls the function again with v1 set, to use the older ListObjects. If this happens on a
 // later page, the listing starts over, and remote.List removes the duplicates.
-func (s *s3Service) list(ctx context.Context, prefix, after string, token pageToken) (p page, err error) {
+func (s *s3Service) list(ctx context.Context, l listing, token pageToken) (p page, err error) {
 	err = s.listV1.run(refusesForm, func(v1 bool) error {
 		return s.call(func(addressing func(*s3.Options)) (err error) {
 			if v1 {
-				p, err = s.listObjectsV1(ctx, prefix, cmp.Or(token.marker, after), addressing)
+				p, err = s.listObjectsV1(ctx, l, cmp.Or(token.marker, l.afterKey), addressing)
 			} else {
-				p, err = s.listObjectsV2(ctx, prefix, after, token.continuation, addressing)
+				p, err = s.listObjectsV2(ctx, l, token.continuation, addressing)
 			}
 			return err
 		})
@@ -298,14 +298,15 @@ func (s *s3Service) list(ctx context.Context, prefix, after string, token pageTo
 	return p, err
 }
 
-// listObjectsV2 returns one page of the objects under prefix. The first page has an empty token, and begins after
-// afterKey.
+// listObjectsV2 returns one page of the listing. The first page has an empty token.
 func (s *s3Service) listObjectsV2(
-	ctx context.Context, prefix, afterKey, token string, addressing func(*s3.Options),
+	ctx context.Context, l listing, token string, addressing func(*s3.Options),
 ) (page, error) {
-	in := &s3.ListObjectsV2Input{Bucket: &s.name, Prefix: &prefix, ContinuationToken: optional(token)}
+	in := &s3.ListObjectsV2Input{
+		Bucket: &s.name, Prefix: &l.prefix, Delimiter: l.delimiter(), ContinuationToken: optional(token),
+	}
 	if token == "" {
-		in.StartAfter = optional(afterKey)
+		in.StartAfter = optional(l.afterKey)
 	}
 	out, err := s.client.ListObjectsV2(ctx, in, addressing)
 	if err != nil {
@@ -315,7 +316,7 @@ func (s *s3Service) listObjectsV2(
 		// The response was some other document, which the SDK has parsed without complaint.
 		return page{}, errNotListing
 	}
-	p := page{objects: listedObjects(out.Contents, out.EncodingType)}
+	p := page{objects: listedObjects(out.Contents, out.CommonPrefixes, out.EncodingType)}
 	if out.IsTruncated == nil || *out.IsTruncated {
 		p.next.continuation = valueOf(out.NextContinuationToken)
 	}
@@ -326,11 +327,11 @@ func (s *s3Service) listObjectsV2(
 	return p, nil
 }
 
-// listObjectsV1 returns one page of the objects under prefix, for providers that do not support ListObjectsV2.
+// listObjectsV1 returns one page of the listing, for providers that do not support ListObjectsV2.
 func (s *s3Service) listObjectsV1(
-	ctx context.Context, prefix, marker string, addressing func(*s3.Options),
+	ctx context.Context, l listing, marker string, addressing func(*s3.Options),
 ) (page, error) {
-	in := &s3.ListObjectsInput{Bucket: &s.name, Prefix: &prefix, Marker: optional(marker)}
+	in := &s3.ListObjectsInput{Bucket: &s.name, Prefix: &l.prefix, Delimiter: l.delimiter(), Marker: optional(marker)}
 	out, err := s.client.ListObjects(ctx, in, addressing)
 	if err != nil {
 		return page{}, err
@@ -339,7 +340,7 @@ func (s *s3Service) listObjectsV1(
 		// The response was some other document, which the SDK has parsed without complaint.
 		return page{}, errNotListing
 	}
-	p := page{objects: listedObjects(out.Contents, out.EncodingType)}
+	p := page{objects: listedObjects(out.Contents, out.CommonPrefixes, out.EncodingType)}
 	switch {
 	case !valueOf(out.IsTruncated): // the last page
 	case valueOf(out.NextMarker) != "":
@@ -352,7 +353,7 @@ func (s *s3Service) listObjectsV1(
 	return p, nil
 }
 
-func listedObjects(contents []types.Object, encoding types.EncodingType) []bucket.Object {
+func listedObjects(contents []types.Object, folders []types.CommonPrefix, encoding types.EncodingType) []bucket.Object {
 	objects := make([]bucket.Object, len(contents))
 	for i, o := range contents {
 		objects[i] = bucket.Object{
@@ -360,6 +361,9 @@ func listedObjects(contents []types.Object, encoding types.EncodingType) []bucke
 			Size:     valueOf(o.Size),
 			Modified: valueOf(o.LastModified),
 		}
+	}
+	for _, f := range folders {
+		objects = append(objects, bucket.Object{Key: decodeKey(valueOf(f.Prefix), encoding)})
 	}
 	return objects
 }

@@ -94,6 +94,9 @@ func Decompress(dst, body []byte, limit int) ([]byte, error) {
 	if err != nil {
 		return dst, err
 	}
+	if IsStub(body) {
+		return dst, ErrStub
+	}
 	if h.Codec() == CodecNone {
 		return append(dst, body...), nil
 	}
@@ -111,7 +114,7 @@ func Decompress(dst, body []byte, limit int) ([]byte, error) {
 // without decompressing them. It is 0 if they are not compressed, or so malformed that nothing is allocated.
 func DecompressedSize(body []byte, limit int) int {
 	h, err := ParseHeader(body)
-	if err != nil {
+	if err != nil || IsStub(body) {
 		return 0
 	}
 	var size int64

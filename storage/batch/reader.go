@@ -24,11 +24,14 @@ type Reader struct {
 const unknownCount = -1
 
 // NewReader returns a Reader for the records of an encoded batch. The error wraps ErrCompressed if the batch is
-// compressed; see Decompress.
+// compressed; see Decompress. It is ErrStub if the records are elsewhere.
 func NewReader(body []byte, baseOffset uint64) (Reader, error) {
 	h, err := ParseHeader(body)
 	if err != nil {
 		return Reader{}, err
+	}
+	if IsStub(body) {
+		return Reader{}, ErrStub
 	}
 	if c := h.Codec(); c != CodecNone {
 		return Reader{}, fmt.Errorf("%w: %v", ErrCompressed, c)

@@ -4,6 +4,8 @@ package bucket
 import (
 	"context"
 	"io"
+	"slices"
+	"strings"
 	"time"
 )
 
@@ -31,4 +33,25 @@ type Object struct {
 	Key      string
 	Size     int64     // in bytes
 	Modified time.Time // by the bucket's clock
+}
+
+// FolderLister is a [Bucket] that can list folders without listing the objects in them.
+type FolderLister interface {
+	// ListFolders implements the function [ListFolders].
+	ListFolders(ctx context.Context, dir string) ([]string, error)
+}
+
+// ListFolders returns the names of the folders right below dir, in any order. For the key "a/b/c/d" and the dir "a",
+// that is "b". A folder may be listed although it has become empty.
+func ListFolders(ctx context.Context, b Bucket, dir string) (names []string, err error) {
+	if lister, ok := b.(FolderLister); ok {
+		return lister.ListFolders(ctx, dir)
+	}
+	objects, err := b.List(ctx, dir, "")
+	for _, o := range objects {
+		if name, _, nested := strings.Cut(strings.TrimPrefix(o.Key, dir+"/"), "/"); nested {
+			names = append(names, name)
+		}
+	}
+	return slices.Compact(names), err
 }

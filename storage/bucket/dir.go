@@ -113,6 +113,20 @@ func (d Dir) List(ctx context.Context, dir, after string) (objects []Object, err
 	return objects, nil
 }
 
+// ListFolders implements [FolderLister].
+func (d Dir) ListFolders(ctx context.Context, dir string) (names []string, err error) {
+	entries, err := os.ReadDir(d.file(dir))
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return nil, err
+	}
+	for _, e := range entries {
+		if e.IsDir() {
+			names = append(names, e.Name())
+		}
+	}
+	return names, ctx.Err()
+}
+
 // Delete implements [Bucket]. It also removes directories that become empty, except those right below Path.
 func (d Dir) Delete(ctx context.Context, keys []string) error {
 	dirs := map[string]bool{} // true if it is not right below Path

@@ -36,6 +36,11 @@ func (f folder) List(ctx context.Context, dir, after string) ([]Object, error) {
 	return objects, err
 }
 
+// ListFolders implements [FolderLister].
+func (f folder) ListFolders(ctx context.Context, dir string) ([]string, error) {
+	return ListFolders(ctx, f.parent, f.prefix+dir)
+}
+
 // Delete implements [Bucket].
 func (f folder) Delete(ctx context.Context, keys []string) error {
 	full := make([]string, len(keys))

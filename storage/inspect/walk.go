@@ -642,7 +642,12 @@ func (d *dirWalk) damagedEntry(bad *layout.Damage) *storage.Entry {
 }
 
 // checkRecords checks that all records of a data entry can be decoded, and that their offsets match the entry's header.
-func checkRecords(h layout.EntryHeader, body []byte) error {
+func checkRecords(h layout.EntryHeader, body []byte) (err error) {
+	defer func() {
+		if errors.Is(err, batch.ErrStub) {
+			err = nil // the records are in the bucket
+		}
+	}()
 	e := storage.Entry{Kind: storage.Kind(h.Kind), Offset: h.Offset, OffsetCount: h.OffsetCount, Body: body}
 	r, err := e.Records()
 	if err != nil {

@@ -70,6 +70,8 @@ type manifest struct {
 	Files         []file        `json:"files"`                   // the objects that hold the segments
 	ActiveSegment activeSegment `json:"active_segment,omitzero"` // how many of the last Files make up the active segment
 	State         []byte        `json:"state"`                   // the contents of the log's state file
+
+	Floors Floors `json:"floors,omitzero"` // which bundles of direct topics the backup needs
 }
 
 // hasValidFiles reports whether a downloaded manifest lists only valid keys and sizes, and enough files for the log's
@@ -266,6 +268,8 @@ type BaseBackupOptions struct {
 	// RestorableIndex is an entry index up to which the earlier backups could be restored when the snapshot was taken,
 	// or 0. If they later end before that index, objects have been lost.
 	RestorableIndex uint64
+	// Floors says which bundles of direct topics the backup needs. They must have been computed before the snapshot.
+	Floors Floors
 	// IfChanged skips the backup if the newest base backup has the same files.
 	IfChanged bool
 	// Sending, if set, is called with the number of bytes to send, before the first one.
@@ -323,6 +327,7 @@ func newBaseBackup(number int64, o BaseBackupOptions) *BaseBackup {
 		number:  number,
 		manifest: manifest{
 			document: document{version}, Cluster: o.Cluster, SourceCluster: o.SourceCluster, RestorableIndex: o.RestorableIndex,
+			Floors: o.Floors,
 		},
 	}
 }

@@ -4,6 +4,7 @@
 //   - archived segments, which hold the entries appended after a base backup, like PostgreSQL's archived WAL;
 //   - a head object, which reserves the repository for one cluster and records how far a restore reaches;
 //   - tiered objects, which hold old batches of one partition;
+//   - bundles, which hold batches of one direct topic;
 //   - claims, empty objects with which copies of a cluster detect each other.
 //
 // FORMAT.md describes the objects, and docs/internals/continuous-backup.md the invariants. To back up and restore:
@@ -39,6 +40,7 @@ const (
 	segmentDir = "segments" // those files
 	logDir     = "log"      // the entries that were appended after a base backup
 	tierDir    = "tier"     // records in tiered storage
+	directDir  = "direct"   // bundles of direct topics
 	checkDir   = "check"    // temporary objects that test access to the bucket
 	writerDir  = "writer"   // markers with which leaders declare that they write here
 	damagedDir = "damaged"  // markers for objects that were found damaged
