@@ -11,6 +11,7 @@ import (
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/replication/partition"
 	"github.com/zue-log/zue/replication/upload"
+	"github.com/zue-log/zue/storage/batch"
 )
 
 const (
@@ -225,4 +226,36 @@ func (n *Node) Downloads() partition.CacheStatus {
 func (n uploadNode) MayPruneBucket(ctx context.Context) bool {
 	may, _ := call(ctx, n.Node, func(c *core.Core) (bool, error) { return c.MayPruneBucket(), nil })
 	return may
+}
+
+// ErrNoBucket is the error of a request for a direct topic on a node that has no bucket.
+var ErrNoBucket = errors.New("a direct topic needs a bucket: start all nodes with --bucket")
+
+// NewBundleID returns a unique id for a bundle that is about to be uploaded. topic is the number of its first
+// partition.
+func (n *Node) NewBundleID(topic uint32) batch.BundleID {
+	return batch.BundleID{
+		Topic: topic, Generation: n.catalog.Objects().Generation().Current, Name: partition.NewBundleName(),
+	}
+}
+
+// UploadBundle uploads a bundle of a direct topic, and keeps a copy for this node's consumers. Any node may call it.
+func (n *Node) UploadBundle(ctx context.Context, id batch.BundleID, batches [][]byte) error {
+	if n.uploader == nil {
+		return ErrNoBucket
+	}
+	if err := n.uploader.UploadBundle(ctx, id, batches); err != nil {
+		return err
+	}
+	n.cache.AddBundle(id, batches)
+	return nil
+}
+
+// AdmitBundles returns nil if this leader may append stubs for bundles that a node has uploaded: see
+// [upload.Uploader.AdmitBundles].
+func (n *Node) AdmitBundles(ctx context.Context, process uint64, bundles []batch.BundleID) error {
+	if n.uploader == nil {
+		return ErrNoBucket
+	}
+	return n.uploader.AdmitBundles(ctx, process, bundles)
 }

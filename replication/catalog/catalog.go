@@ -93,6 +93,7 @@ type tables struct {
 	promotions       promotionTable // which clusters this one has replaced
 	defaultRetention defaultRetentionTable
 	terms            termTable
+	generation       generationTable // of the bundles of direct topics
 
 	waiters       waiters         // readers that wait for new records
 	savedCleaning watermark.State // the cleaning progress that the node has saved on disk
@@ -134,7 +135,7 @@ func New(maxPartitions int, defaults Policy) *Catalog {
 	}
 	c.all = []table{
 		&c.log, &c.clock, &c.topics, &c.objects, &c.transactions, &c.producers, &c.bucket,
-		&c.promotions, &c.defaultRetention, &c.terms,
+		&c.promotions, &c.defaultRetention, &c.terms, &c.generation,
 	}
 
 	c.waiters = waiters{tables: &c.tables, byPartition: map[uint32]*Position{}}

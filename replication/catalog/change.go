@@ -216,6 +216,11 @@ func (s *tables) planChange(ch *Change, view views, counters *topicCounters) (ch
 	if err != nil {
 		return changePlan{}, err
 	}
+	result := plan.oldSettings.with(plan.settingsChange)
+	level := s.log.state.committed.level
+	if err := result.checkStorage(ch, plan.oldSettings, level, s.topics.policies.defaults); err != nil {
+		return changePlan{}, err
+	}
 	if ch.Op == Create {
 		plan.settingsChange = settings{}.with(plan.settingsChange) // a new topic has no settings to remove
 	}

@@ -20,6 +20,7 @@ type checkpointPart struct {
 	formerClusters   formerClusters   // former clusters from which the log was restored; only in part 0
 	promotions       Promotions       // only in part 0
 	defaultRetention DefaultRetention // only in part 0
+	generation       Generation       // only in part 0
 	terms            Terms            // only in part 0
 	clock            clockState       // the leader's time and the cleaning limits; only in part 0
 	timeline         timeline         // when entries were appended; only in part 0
@@ -51,6 +52,9 @@ func (p *checkpointPart) hasFormerClusters() bool {
 // terms.
 func (p *checkpointPart) hasStandbyFields() bool { return p.isFirstPart() && p.level >= StandbyLevel }
 
+// hasGeneration reports whether this part of a metadata snapshot has the generation of bundles.
+func (p *checkpointPart) hasGeneration() bool { return p.isFirstPart() && p.level >= DirectLevel }
+
 // appendHeader encodes the fields of a checkpoint part that precede its topics.
 func (p *checkpointPart) appendHeader(dst []byte) []byte {
 	// Bit 0 marks the last part. The other bits hold the format level, which is like Kafka's metadata.version.
@@ -71,6 +75,9 @@ func (p *checkpointPart) appendHeader(dst []byte) []byte {
 		dst = p.promotions.appendTo(dst)
 		dst = p.defaultRetention.appendTo(dst)
 		dst = p.terms.appendTo(dst)
+	}
+	if p.hasGeneration() {
+		dst = p.generation.appendTo(dst)
 	}
 	return dst
 }
@@ -132,6 +139,9 @@ func parsePart(body []byte) (*checkpointPart, error) {
 		p.promotions = readPromotions(&d)
 		p.defaultRetention = readDefaultRetention(&d)
 		p.terms = readTerms(&d)
+	}
+	if p.hasGeneration() {
+		p.generation = readGeneration(&d)
 	}
 	p.topics = readTopics(&d)
 	for n := d.UvarintUpTo(math.MaxUint32); n > 0 && !d.Failed(); n-- {

@@ -96,7 +96,9 @@ func TestGolden(t *testing.T) {
 	for name, body := range map[string][]byte{"changes": changes, "first_part": first.encode(), "last_part": last.encode(),
 		"transactions": goldenTransactions().take(2, 1000), "forget": aborted.EncodeForgetAborts(200), "objects": goldenObjects(), "garbage-collection": encodeGC(150),
 		"bucket": goldenBucketState.appendTo([]byte{controlBucket}), "promoted_part": promoted.encode(), "default-retention": retention.Encode(), "term": term.Encode(),
-		"level": EncodeLevel(2), "id": New(1, DefaultPolicy).producers.encodeID(300), "clock-entry": goldenClockEntry.Encode(), "starts": EncodeStarts([]Start{{7, 200}, {0, 400}, {7, 250}})} {
+		"generation":  Generation{Current: 300, Incomplete: true}.appendTo([]byte{controlGeneration}),
+		"direct_part": (&checkpointPart{level: DirectLevel, generation: Generation{Current: 300}}).encode(),
+		"level":       EncodeLevel(2), "id": New(1, DefaultPolicy).producers.encodeID(300), "clock-entry": goldenClockEntry.Encode(), "starts": EncodeStarts([]Start{{7, 200}, {0, 400}, {7, 250}})} {
 		require.True(t, IsControl(body))
 		path := filepath.Join("testdata", "golden", name+".hex")
 		if *update {

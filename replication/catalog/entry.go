@@ -37,6 +37,7 @@ type entry struct {
 	part            *checkpointPart // set if the entry is one part of a checkpoint (a metadata snapshot)
 	rows            batch.Table     // the partition, offset and length of each batch
 	producerBatches []trackedBatch  // the batches that affect producers or transactions
+	lengths         []uint32        // of each batch, or of the batch for which it is a stub
 
 	// The log table sets these fields for the later tables.
 	beginsTerm         bool
@@ -101,7 +102,16 @@ func (e *entry) decodeBatches() (err error) {
 	rest := e.Body[len(e.rows):] // e.rows is the encoded list, and the batches follow it
 	for i := range e.rows.Len() {
 		row := e.rows.Row(i)
-		if body := rest[:row.Length]; isTracked(body) {
+		body, length := rest[:row.Length], row.Length
+		if batch.IsStub(body) {
+			stub, err := batch.ParseStub(body)
+			if err != nil {
+				return err
+			}
+			length = stub.Length
+		}
+		e.lengths = append(e.lengths, length)
+		if isTracked(body) {
 			if err := e.track(row, body); err != nil {
 				return err
 			}
@@ -131,5 +141,5 @@ func (e *entry) beginsCheckpoint() bool { return e.part != nil && e.part.isFirst
 // release empties the entry, so that it keeps no reference to its body.
 func (e *entry) release() {
 	clear(e.producerBatches)
-	*e = entry{producerBatches: e.producerBatches[:0]}
+	*e = entry{producerBatches: e.producerBatches[:0], lengths: e.lengths[:0]}
 }

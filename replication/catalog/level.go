@@ -15,8 +15,11 @@ const FirstLevel Level = 1
 // StandbyLevel is the format level that a cluster needs in order to have standbys.
 const StandbyLevel Level = 2
 
+// DirectLevel is the format level that a cluster needs in order to have direct topics.
+const DirectLevel Level = 3
+
 // latestLevel is the highest real format level. It equals [MaxLevel], except with the build tag nextlevel.
-const latestLevel = StandbyLevel
+const latestLevel = DirectLevel
 
 var (
 	// ErrNewerFormat is wrapped by errors about a log that this program cannot read. The log is not damaged.

@@ -6,7 +6,7 @@ import "slices"
 type Usage struct {
 	Start uint64 // log start offset; at most End
 	End   uint64 // offset of the next record
-	Bytes uint64 // length of all batches that were ever appended
+	Bytes uint64 // length of all batches that were ever appended; a stub counts as its batch
 }
 
 // appended counts all records and bytes that were ever appended to a partition: see [Usage].

@@ -12,6 +12,7 @@ type policies struct {
 	defaults     Policy // of topics without settings
 	distinct     map[settings]*topicPolicy
 	byPartition  map[uint32]*topicPolicy // by partition
+	direct       map[uint32]bool         // the partitions of direct topics
 	encodedBytes int                     // encoded size of the settings of all topics
 }
 
@@ -28,6 +29,7 @@ func newPolicies(defaults Policy) policies {
 		defaults:    settings{}.policy(defaults),
 		distinct:    map[settings]*topicPolicy{},
 		byPartition: map[uint32]*topicPolicy{},
+		direct:      map[uint32]bool{},
 	}
 }
 
@@ -56,6 +58,7 @@ func (p *policies) set(partition uint32, s settings) {
 			delete(p.distinct, old.settings)
 		}
 		delete(p.byPartition, partition)
+		delete(p.direct, partition)
 	}
 	if s == (settings{}) {
 		return
@@ -67,6 +70,9 @@ func (p *policies) set(partition uint32, s settings) {
 	}
 	t.partitions++
 	p.byPartition[partition] = t
+	if t.Direct {
+		p.direct[partition] = true
+	}
 }
 
 // alteration is a change of a topic's settings. The topic is identified by its first partition, and the resulting

@@ -13,7 +13,7 @@ func (r *Reader) Clock() ClockReader { return ClockReader{r.tables} }
 // Compaction returns the reader for compacted topics.
 func (r *Reader) Compaction() CompactionReader { return CompactionReader{r.tables} }
 
-// Objects returns the reader for tiered objects.
+// Objects returns the reader for what is only in the bucket: tiered objects, and the bundles of direct topics.
 func (r *Reader) Objects() ObjectReader { return ObjectReader{r.tables} }
 
 // Transactions returns the reader for transactions.

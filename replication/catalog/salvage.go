@@ -25,6 +25,8 @@ type Salvager struct {
 	holes             []Hole             // ranges of offsets whose records are lost
 	damagedTxns       []*openTransaction // transactions that may have lost entries
 	markerPartitions  map[uint32]bool    // partitions that hold transaction markers
+	stubPartitions    map[uint32]bool    // partitions that hold stubs of direct topics
+	newestGeneration  uint64             // of the bundles that these stubs name
 }
 
 // Hole is a range of offsets of a partition whose records are lost.
@@ -41,7 +43,15 @@ func NewSalvager(c *Catalog) *Salvager {
 		lostAtLastBatch:   map[uint32]uint64{},
 		unknownPartitions: map[uint32]*Usage{},
 		markerPartitions:  map[uint32]bool{},
+		stubPartitions:    map[uint32]bool{},
 	}
+}
+
+// NoteStub must be called for every surviving stub of the log, even for those whose entries are not passed to Add. The
+// bundles of these stubs would otherwise be deleted if the entries about their topic or their generation are lost.
+func (s *Salvager) NoteStub(partition uint32, bundle batch.BundleID) {
+	s.stubPartitions[partition] = true
+	s.newestGeneration = max(s.newestGeneration, bundle.Generation)
 }
 
 // NoteLostRecords tells the salvager that the replay of a damaged log skips unreadable entries here, with this many
@@ -224,6 +234,10 @@ func (s *Salvager) Finish(nextIndex uint64, endOffsets map[uint32]uint64) (unnam
 		p.committed.endOffset = p.latestEndOffset
 	})
 	unnamed = s.createRecoveredTopics(last, counters)
+	// A partition's first stub determines which bundles are kept, so later stubs must not get a lower generation.
+	if s.newestGeneration > c.generation.latest().Current {
+		c.generation.change(last).Current = s.newestGeneration
+	}
 
 	// Mark the catalog as fully loaded, and commit the new topics.
 	c.log.state.change(last).fullyLoaded = true
@@ -303,8 +317,13 @@ func (s *Salvager) createRecoveredTopics(e *entry, counters *topicCounters) (nam
 		}
 		usage := *s.unknownPartitions[n]
 		usage.End += s.lostSinceLastBatch(n) // skip the offsets that lost records may have had
-		if err := topics.createPartitions(counters, onCommit, []uint32{n}, []Usage{usage}); err == nil {
-			created = append(created, Topic{name, []uint32{n}})
+		if err := topics.createPartitions(counters, onCommit, []uint32{n}, []Usage{usage}); err != nil {
+			continue
+		}
+		created = append(created, Topic{name, []uint32{n}})
+		if s.stubPartitions[n] {
+			direct := settingTable{Storage: {Setting: Storage, Value: directStorage}}
+			onCommit.altered = append(onCommit.altered, alteration{n, []uint32{n}, direct.settings()})
 		}
 	}
 	slices.SortFunc(created, func(a, b Topic) int { return cmp.Compare(a.Name, b.Name) })

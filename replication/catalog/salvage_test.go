@@ -192,3 +192,16 @@ func TestSalvageAbortsTornTransactions(t *testing.T) {
 		}
 	}
 }
+
+// With a lower generation, new stubs would be below the floor that the partition's first stub sets.
+func TestSalvageDoesNotLowerGeneration(t *testing.T) {
+	o := newOriginal(t)
+	o.change(Create, "a", 1)
+	lost := o.add(storage.KindControl, Generation{Current: 6}.appendTo([]byte{controlGeneration}))
+
+	s := o.without(false, lost)
+	s.NoteStub(1, batch.BundleID{Topic: 1, Generation: 6})
+	s.Finish(o.c.NextIndex(), nil)
+	s.catalog.Rebootstrap(0, DirectLevel)
+	require.EqualValues(t, 6, (&producerLog{t, s.catalog}).reloaded().Reader().Objects().Generation().Current)
+}

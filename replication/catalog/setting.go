@@ -57,9 +57,13 @@ const (
 const (
 	KeySchemaValidation Setting = frozenTombstones + 1 + iota
 	ValueSchemaValidation
-
-	lastSetting = ValueSchemaValidation
 )
+
+// Storage is Zue's setting for where a topic's batches are written: to the log, or directly to the bucket. It needs
+// [DirectLevel].
+const Storage Setting = ValueSchemaValidation + 1
+
+const lastSetting = Storage
 
 // MaxValue is the maximum length of a setting's value, in bytes. Only lists of replicas can reach it.
 const MaxValue = 100
@@ -131,6 +135,9 @@ var settingInfos = [lastSetting + 1]settingInfo{
 	RemoteDeleteOnDisable:       booleanSetting("remote.log.delete.on.disable"),
 	KeySchemaValidation:         booleanSetting("confluent.key.schema.validation"),
 	ValueSchemaValidation:       booleanSetting("confluent.value.schema.validation"),
+	Storage: {
+		name: "storage", kind: Word, kafkaDefault: localStorage, words: []string{localStorage, directStorage},
+	},
 
 	// These settings are accepted for compatibility with Kafka. The catalog only stores them.
 	14: {
@@ -215,7 +222,7 @@ func (s Setting) InPolicy() bool {
 		CleanupPolicy, DeleteRetentionMillis, MinCompactionLagMillis, MaxCompactionLagMillis,
 		MaxMessageBytes, MaxDecompressedMessageBytes, TimestampType, TimestampBeforeMillis, TimestampAfterMillis,
 		RemoteStorage, LocalRetentionMillis, LocalRetentionBytes, RemoteCopyDisable, RemoteDeleteOnDisable,
-		KeySchemaValidation, ValueSchemaValidation:
+		KeySchemaValidation, ValueSchemaValidation, Storage:
 		return true
 	}
 	return false

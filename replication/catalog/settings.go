@@ -100,9 +100,9 @@ func (s settings) resolve(ch *Change, hasObjects bool, defaults Policy) (setting
 	if err := change.setImport(ch, &old); err != nil {
 		return settings{}, err
 	}
-	// Replace removes every setting that the request does not mention.
+	// Replace removes every setting that the request does not mention, except for the one that cannot change.
 	for v := range s.public() {
-		if ch.Op == Replace && !change.has(v.Setting) {
+		if ch.Op == Replace && !change.has(v.Setting) && v.Setting != Storage {
 			change[v.Setting] = SettingValue{Setting: v.Setting, Op: Unset}
 		}
 	}
@@ -215,6 +215,8 @@ type Policy struct {
 	Tiering Tiering
 	// ValidateKeys and ValidateValues demand the id of a schema in each key or value. The server enforces that.
 	ValidateKeys, ValidateValues bool
+	// Direct says that Kafka's producers write the topic's batches to the bucket, and the log has only stubs for them.
+	Direct bool
 	// Importing says that the topic is being imported from Kafka, and accepts no other batches. ImportEnd is the
 	// offset, counted across all partitions, at which the import was finished, or 0.
 	Importing bool
@@ -296,6 +298,8 @@ func (s settings) policy(defaults Policy) Policy {
 			p.ValidateKeys = v.Value == "true"
 		case v.Setting == ValueSchemaValidation:
 			p.ValidateValues = v.Value == "true"
+		case v.Setting == Storage:
+			p.Direct = v.Value == directStorage
 		case v.Setting == importSource:
 			p.Importing = true
 		case v.Setting == importEnd: // comes after importSource, and marks the import from Kafka as finished
@@ -305,6 +309,9 @@ func (s settings) policy(defaults Policy) Policy {
 	}
 	if !p.Delete {
 		p.RetentionMillis, p.RetentionBytes = -1, -1
+	}
+	if p.Direct {
+		p.RetentionBytes = -1 // the server's default protects the disks, and the records are not there
 	}
 	return p
 }

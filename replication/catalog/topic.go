@@ -137,6 +137,7 @@ func (t *topicTable) addBatches(e *entry) error {
 	}
 	for i, p := range t.found {
 		row := e.rows.Row(i)
+		row.Length = e.lengths[i]
 		if err := t.addBatch(e.Index, p, &row); err != nil {
 			return err
 		}

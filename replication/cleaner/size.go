@@ -61,7 +61,9 @@ func prorate(bytes, part, whole uint64) uint64 {
 func (s *sizes) beginPass() {
 	s.counts = map[uint32]*partitionSizer{}
 	for _, partition := range s.catalog.ShrinkingPartitions() {
-		if u, err := s.catalog.Usage(partition); err == nil {
+		// The disk has only the stubs of a direct topic, so its size is always estimated from its offsets.
+		_, direct := s.catalog.Objects().DirectTopicOf(partition)
+		if u, err := s.catalog.Usage(partition); err == nil && !direct {
 			u = localUsage(s.catalog, partition, u)
 			s.counts[partition] = &partitionSizer{size: size{Usage: u}}
 		}

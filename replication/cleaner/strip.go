@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/zue-log/zue/replication/partition"
+	"github.com/zue-log/zue/replication/planted"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 )
@@ -19,6 +20,16 @@ var errStuck = errors.New(
 // strip returns a batch without the records before startOffset, or nil if it has no others. The result is valid until
 // the next call of a method of o.
 func (o *obsoleteRecords) strip(row batch.Row, body []byte, startOffset uint64) ([]byte, error) {
+	if batch.IsStub(body) {
+		isObsolete := row.Offset+uint64(row.Count) <= startOffset
+		if planted.Bug("trimmed stub dropped") {
+			isObsolete = true
+		}
+		if isObsolete {
+			return nil, nil
+		}
+		return body, nil // it has no records that could be erased
+	}
 	b, _, err := o.openBatch(row, body)
 	if err != nil {
 		return nil, err
@@ -73,6 +84,9 @@ func beginsAt(b *storage.PartitionBatch, lease storage.Lease, startOffset uint64
 	body, err := lease.Append(nil, b.Body) // copies the batch out of the memory-mapped segment
 	if err != nil {
 		return false
+	}
+	if batch.IsStub(body) {
+		return true // it has no records at all
 	}
 	records, _, err := new(obsoleteRecords).openBatch(batch.Row{Offset: b.Offset}, body) // decompresses it if necessary
 	if err != nil {

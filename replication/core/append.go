@@ -129,6 +129,7 @@ type Batch struct {
 
 	header          batch.Header
 	control         bool
+	bundle          *batch.BundleID  // of a stub; otherwise nil
 	markers         []catalog.Marker // of a control batch
 	prevInPartition *Batch           // the batch before it in its append that has the same partition, or nil
 }
@@ -223,6 +224,9 @@ func (a *Append) parse() (err error) {
 		}
 		b.control = batch.Control(rest)
 		b.markers = nil
+		if err := b.parseStub(rest[:b.Length]); err != nil {
+			return err
+		}
 		if err := a.checkOffsets(b); err != nil {
 			return err
 		}
@@ -240,6 +244,17 @@ func (a *Append) parse() (err error) {
 	}
 	// Point each batch to the previous one of the same partition, whose offsets it must continue.
 	return a.link()
+}
+
+// parseStub sets b.bundle if the batch is a stub.
+func (b *Batch) parseStub(body []byte) error {
+	b.bundle = nil
+	if !batch.IsStub(body) {
+		return nil
+	}
+	stub, err := batch.ParseStub(body)
+	b.bundle = new(stub.Bundle)
+	return err
 }
 
 // checkOffsets validates the offsets of a batch. An ordinary batch must have a record at each of its offsets. A batch
@@ -700,11 +715,19 @@ func (c *Core) assignOffset(b *Batch, markers []catalog.Marker, duplicateIndex *
 		if err != nil {
 			return err
 		}
+		if planted.Bug("stub appended twice") {
+			duplicate = duplicate && b.bundle == nil
+		}
 		if duplicate {
 			b.Duplicate = true
 			b.BaseOffset = originalOffset
 			*duplicateIndex = max(*duplicateIndex, originalIndex)
 			return nil
+		}
+	}
+	if b.bundle != nil {
+		if err := c.catalog.CheckStub(b.Partition, *b.bundle); err != nil {
+			return err
 		}
 	}
 	if b.Conditional && b.ExpectedEnd != b.BaseOffset {

@@ -57,6 +57,10 @@ func (s *appends) completeAll(leader PeerID, err error) {
 // producers' state does not include them yet. If one of them is from the same producer, or has a transaction marker,
 // it must be processed before a's sequence numbers and transaction can be checked. If in doubt, the result is true.
 func (s *appends) mayAffect(a *Append) bool {
+	// A proposal may raise the generation, after which a stub may be too old.
+	if a.hasStub() && slices.ContainsFunc(s.proposed, func(p *Append) bool { return p.kind == appendProposal }) {
+		return true
+	}
 	return a.hasProducer() && slices.ContainsFunc(s.proposed, func(p *Append) bool {
 		if p.hasMarker() {
 			return true
@@ -64,6 +68,16 @@ func (s *appends) mayAffect(a *Append) bool {
 		severalBatches := len(p.Batches)+len(a.Batches) > 2 // assume a match instead of comparing all pairs
 		return p.hasProducer() && (severalBatches || p.Batches[0].header.ProducerID == a.Batches[0].header.ProducerID)
 	})
+}
+
+// hasStub reports whether one of the batches is a stub.
+func (a *Append) hasStub() bool {
+	for i := range a.Batches {
+		if a.Batches[i].bundle != nil {
+			return true
+		}
+	}
+	return false
 }
 
 // takeProposed matches e, an entry that raft has just appended, with the request that this node has proposed for it. It

@@ -96,6 +96,8 @@ type Replica struct {
 	// These are the offsets that the node reported last: its first record, the end that its readers
 	// see, and the end of its log.
 	FirstOffset, CommitOffset, EndOffset uint64
+	// SeesBucket reports that the node has found a claim of the cluster in its own bucket, when it last looked.
+	SeesBucket bool
 	// Standby is nil unless the node is a standby.
 	Standby *StandbyReplica
 }
@@ -236,6 +238,7 @@ func (c *Core) replica(p PeerID, match uint64) Replica {
 	r := Replica{Peer: p, SilentTicks: c.ticks - c.electedTick}
 	if peer := c.membership.peers[p]; peer.wasHeard() {
 		r.SilentTicks = c.ticks - peer.lastMessageTick()
+		r.SeesBucket = peer.report.SeenClaim != 0
 		r.FirstOffset = peer.report.FirstOffset
 		r.CommitOffset = peer.report.CommitOffset
 		r.EndOffset = peer.report.EndOffset

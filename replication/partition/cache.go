@@ -13,6 +13,7 @@ import (
 
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/batch"
 	"github.com/zue-log/zue/storage/bucket"
 	"github.com/zue-log/zue/storage/repository"
 )
@@ -76,8 +77,19 @@ type Cache struct {
 	// bookmarks holds the headers of the batches at which readers have stopped, most recently used first. They let a
 	// reader resume with a small download after its block has been evicted.
 	bookmarks list.List
-	failedAt  time.Time // when status.Err was set
-	status    CacheStatus
+	bundleCache
+	failedAt time.Time // when status.Err was set
+	status   CacheStatus
+}
+
+// bundleCache is the part of a [Cache] that is about the bundles of direct topics.
+type bundleCache struct {
+	// recent has the whole bundles, newest first. They are not in Cache.lru, so that replays cannot evict them.
+	recent         list.List
+	recentBytes    int
+	evictedBundles map[batch.BundleID]bool // the recent bundles that are no longer cached
+	// unreadBytes is the memory of the batches that were downloaded ahead, and have not been read yet.
+	unreadBytes int
 }
 
 // CacheStatus describes the downloads of tiered records since the cache was created.
@@ -90,16 +102,21 @@ type CacheStatus struct {
 
 // cacheKey is the cache key of a part of a tiered object: one block, the index, or a window (a range of a few batches).
 type cacheKey struct {
-	object       repository.TieredID
-	block        int // a block number, indexBlock or windowBlock
-	batchBytePos int // for a window, the byte position in the object of the batch for which it was downloaded
+	object repository.TieredID
+	bundle batch.BundleID // instead of object, for a direct topic
+	block  int            // a block number, or one of the negative constants below
+	// For a window or a bundledBatch, batchBytePos is the position in the object of the batch for which it was
+	// downloaded.
+	batchBytePos int
 }
 
 // The cache identifies each downloaded piece of a tiered object by its block number. Pieces that are not blocks use
 // these numbers instead.
 const (
-	indexBlock  = -1 // the object's index
-	windowBlock = -2 // a range of just a few batches
+	indexBlock   = -1 // the object's index
+	windowBlock  = -2 // a range of just a few batches
+	bundledBatch = -3 // one batch of a bundle
+	wholeBundle  = -4
 )
 
 // cacheEntry is a cached download from an object in tiered storage. It holds one of three things: a block of batches, a
@@ -110,7 +127,10 @@ type cacheEntry struct {
 	memory     int
 	lruElement *list.Element // in Cache.lru; nil until the part is downloaded
 
+	unread bool // it counts towards Cache.unreadBytes
+
 	done       chan struct{}
+	data       []byte // of a bundle
 	blockIndex []repository.Block
 	repository.Extent
 	err error
@@ -120,8 +140,8 @@ type cacheEntry struct {
 // Cache.mu.
 func (p *cacheEntry) downloaded() bool { return p.lruElement != nil }
 
-// holdsBatches reports whether the entry holds record batches, rather than the index of a tiered object.
-func (p *cacheEntry) holdsBatches() bool { return p.key.block != indexBlock }
+// holdsBatches reports whether the entry holds batches of a tiered object, rather than its index or bytes of a bundle.
+func (p *cacheEntry) holdsBatches() bool { return p.key.block >= 0 || p.key.block == windowBlock }
 
 // sequentialReader tracks a sequential reader of tiered blocks, in order to size its read-ahead.
 type sequentialReader struct {
@@ -136,6 +156,7 @@ type downloadRequest struct {
 	firstBlock int                // the first block's number, or the negative constant indexBlock or windowBlock
 	blocks     []repository.Block // set for a download of blocks
 	window     window             // set for windowBlock
+	stubs      []batch.Stub       // set, instead of object, for bundledBatch and wholeBundle
 }
 
 // indexRequest returns the request to download a tiered object's index, which lists its blocks.
@@ -149,8 +170,17 @@ func blockRequest(object *catalog.Object, index []repository.Block, block int) d
 }
 
 // key returns the cache key of the first piece of the tiered object that r downloads.
-func (r *downloadRequest) key() cacheKey {
-	return cacheKey{r.object.TieredID, r.firstBlock, r.window.batchBytePos}
+func (r *downloadRequest) key() cacheKey { return r.keyOf(0) }
+
+// keyOf returns the cache key of the i-th piece that r downloads.
+func (r *downloadRequest) keyOf(i int) cacheKey {
+	switch r.firstBlock {
+	case bundledBatch:
+		return cacheKey{bundle: r.stubs[i].Bundle, block: bundledBatch, batchBytePos: int(r.stubs[i].Position)}
+	case wholeBundle:
+		return cacheKey{bundle: r.stubs[i].Bundle, block: wholeBundle}
+	}
+	return cacheKey{object: r.object.TieredID, block: r.firstBlock + i, batchBytePos: r.window.batchBytePos}
 }
 
 // memory estimates the memory for r, a download from a tiered object: for each cache entry that r creates, and in
@@ -166,6 +196,14 @@ func (r *downloadRequest) memory() (entryBytes []int, totalBytes int) {
 		// listItemMemory adds 50 %.
 		totalBytes = cacheEntryMemory + (r.window.bytesBefore+r.window.bytesAfter)*3/2
 		return []int{totalBytes}, totalBytes
+	}
+	for _, s := range r.stubs {
+		n := cacheEntryMemory + int(s.Length)
+		if r.firstBlock == wholeBundle {
+			n = cacheEntryMemory + int(s.BundleSize)
+		}
+		entryBytes = append(entryBytes, n)
+		totalBytes += n
 	}
 	for _, k := range r.blocks {
 		n := cacheEntryMemory + k.Bytes + k.Batches*listItemMemory
@@ -184,6 +222,7 @@ func NewCache(o CacheOptions) *Cache {
 		streams:   map[cacheKey]sequentialReader{},
 		objects:   map[repository.TieredID]*cachedObject{},
 	}
+	c.evictedBundles = map[batch.BundleID]bool{}
 	c.ctx, c.cancel = context.WithCancel(context.Background())
 	return c
 }
@@ -248,7 +287,10 @@ func affectsOneObject(err error) bool {
 // The caller holds c.mu.
 func (c *Cache) touch(key cacheKey) *cacheEntry {
 	p := c.parts[key]
-	if p != nil && p.downloaded() {
+	if p != nil {
+		c.markRead(p)
+	}
+	if p != nil && p.downloaded() && key.block != wholeBundle {
 		c.lru.MoveToFront(p.lruElement)
 	}
 	return p
@@ -256,10 +298,12 @@ func (c *Cache) touch(key cacheKey) *cacheEntry {
 
 // evictFor evicts the least recently used parts until the given number of additional bytes fits. The caller holds c.mu.
 func (c *Cache) evictFor(bytes int) {
+	c.evictRecent()
 	for c.usedBytes+c.bookmarks.Len()*bookmarkMemory+bytes > c.opts.Bytes && c.lru.Len() > 0 {
 		old := c.lru.Remove(c.lru.Back()).(*cacheEntry)
 		delete(c.parts, old.key)
 		c.usedBytes -= old.memory
+		c.markRead(old)
 		if old.holdsBatches() {
 			o := c.objects[old.key.object]
 			o.parts = slices.DeleteFunc(o.parts, func(p *cacheEntry) bool { return p == old })
@@ -280,8 +324,7 @@ func (c *Cache) startDownload(r downloadRequest) *cacheEntry {
 	}
 	parts := make([]*cacheEntry, len(entryBytes))
 	for i, memory := range entryBytes {
-		key := cacheKey{r.object.TieredID, r.firstBlock + i, r.window.batchBytePos}
-		parts[i] = &cacheEntry{key: key, memory: memory, done: make(chan struct{})}
+		parts[i] = &cacheEntry{key: r.keyOf(i), memory: memory, done: make(chan struct{})}
 		c.parts[parts[i].key] = parts[i]
 	}
 	c.usedBytes += totalBytes
@@ -315,6 +358,8 @@ func (c *Cache) download(r downloadRequest, parts []*cacheEntry) {
 			c.markDownloaded(parts[0], parts[0].Bytes())
 			parts = nil
 		}
+	case bundledBatch, wholeBundle:
+		parts, err = c.downloadBatches(r, parts)
 	default: // consecutive blocks, with one cache entry each
 		err = r.object.ReadBlocks(c.ctx, c.opts.Bucket, r.blocks, func(e repository.Extent) {
 			parts[0].Extent = e
@@ -340,7 +385,11 @@ func (c *Cache) download(r downloadRequest, parts []*cacheEntry) {
 func (c *Cache) markDownloaded(p *cacheEntry, bytes int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	p.lruElement = c.lru.PushFront(p)
+	if p.key.block == wholeBundle {
+		c.addRecent(p)
+	} else {
+		p.lruElement = c.lru.PushFront(p)
+	}
 	c.silentSince = time.Now() // the bucket has responded, so restart the clock that detects an unresponsive one
 	c.status.Err = nil
 	if p.holdsBatches() {
@@ -362,6 +411,7 @@ func (c *Cache) finishDownload(failed []*cacheEntry, err error) {
 		delete(c.parts, p.key)
 		c.usedBytes -= p.memory
 		c.loadingBytes -= p.memory
+		c.markRead(p)
 		p.err = err
 		close(p.done)
 	}

@@ -1,6 +1,8 @@
 package partition
 
 import (
+	"slices"
+
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
@@ -50,7 +52,47 @@ func (r Reader) LogBatches(
 		lease.Release()
 		return nil, offset, storage.Lease{}, err
 	}
+	if slices.ContainsFunc(batches, func(b LogBatch) bool { return isStub(b.PartitionBatch) }) {
+		defer lease.Release()
+		batches, next, err = r.resolveLog(batches, next, lease, maxBytes)
+		return batches, max(next, offset), storage.Lease{}, err
+	}
 	return batches, next, lease, nil
+}
+
+// resolveLog replaces the stubs among the batches of [Reader.LogBatches], and moves all batches to the heap. next is
+// the offset after them, which it lowers if it leaves batches out.
+func (r Reader) resolveLog(
+	batches []LogBatch, next uint64, lease storage.Lease, maxBytes int,
+) ([]LogBatch, uint64, error) {
+	// The log keeps the stubs of removed records until it is cleaned, which may be after their bundles are deleted.
+	if batches = slices.DeleteFunc(batches, r.isRemovedStub); len(batches) == 0 {
+		return nil, next, nil
+	}
+	plain := make([]storage.PartitionBatch, len(batches))
+	for i := range batches {
+		plain[i] = batches[i].PartitionBatch
+	}
+	count, err := r.resolve(plain, lease, storage.Limit{Bytes: min(maxBytes, maxLogBytes)})
+	for i := range count {
+		batches[i].PartitionBatch = plain[i]
+	}
+	if count < len(batches) {
+		next = batches[count].GlobalOffset
+	}
+	return batches[:count], next, err
+}
+
+// isRemovedStub reports whether b is a stub whose topic was deleted, or whose records are before the log start offset.
+func (r Reader) isRemovedStub(b LogBatch) bool {
+	if !isStub(b.PartitionBatch) {
+		return false
+	}
+	if _, deleted := r.Catalog.Deleted(b.Partition); deleted {
+		return true
+	}
+	offsets, err := r.Catalog.Usage(b.Partition)
+	return err == nil && OffsetAfter(&b.PartitionBatch) <= offsets.Start
 }
 
 // visibleIn extracts from raw log entries the batches that the reader's isolation level allows, starting at the given

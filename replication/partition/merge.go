@@ -35,15 +35,17 @@ func (run *Run) canExtend(rangeIndex int, batchHidden bool) bool {
 // empty [Run] for each such range, which tells the caller to skip it.
 //
 // The lease keeps memory-mapped batches valid. The caller must release it, even if it got no batches. If a range is in
-// tiered storage, all batches are copied to the heap, and the lease is zero.
+// tiered storage or in a direct topic, all batches are copied to the heap, and the lease is zero.
 func (r Reader) Merged(
 	ranges []storage.PartitionRange, limit storage.Limit,
 ) (runs []Run, lease storage.Lease, err error) {
 	tiered := func(p storage.PartitionRange) bool { return !r.isLocal(p.Partition, p.Offset) }
-	if !slices.ContainsFunc(ranges, tiered) {
+	direct := func(p storage.PartitionRange) bool { return r.isDirect(p.Partition) }
+	hasStub := func(run Run) bool { return slices.ContainsFunc(run.Batches, isStub) }
+	if !slices.ContainsFunc(ranges, tiered) && !slices.ContainsFunc(ranges, direct) {
 		runs, lease, err = r.localMerged(ranges, limit)
 		// Check again, because records that were tiered during the read may be missing from the result.
-		if !slices.ContainsFunc(ranges, tiered) {
+		if !slices.ContainsFunc(ranges, tiered) && !slices.ContainsFunc(runs, hasStub) {
 			return runs, lease, err
 		}
 		lease.Release()
@@ -60,7 +62,7 @@ func (r Reader) mergeCopies(ranges []storage.PartitionRange, bytesLeft int) (run
 	for i, p := range ranges {
 		ranges[i].Failed = false
 		offsets[i] = p.Offset
-		if !r.isLocal(p.Partition, p.Offset) {
+		if !r.isLocal(p.Partition, p.Offset) || r.isDirect(p.Partition) {
 			r.mergedPartitions++ // counts the tiered ranges, which share the memory for prefetching
 		}
 	}

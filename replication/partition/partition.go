@@ -35,7 +35,8 @@ type Reader struct {
 	Catalog *catalog.Reader
 	Cache   *Cache // nil without a bucket
 
-	isolation Isolation
+	isolation  Isolation
+	keepsStubs bool // stubs are returned as they are
 
 	// These fields say how the reader downloads tiered records, and waits for them.
 	waiter           Waiter  // waits for downloads on behalf of a client; may be nil
@@ -57,7 +58,7 @@ func Unreserved(int) error { return nil }
 
 // Batches appends a partition's batches in the offset range [offset, end) to dst, from the local log or the bucket. end
 // must not exceed the partition's end offset. If there are no batches, the records in that range were removed. Local
-// batches are valid until the lease is released.
+// batches are valid until the lease is released. Stubs are returned as they are: see [Reader.Visible].
 //
 // Tiered batches are on the heap, and have no lease. If they must be downloaded first and limit.Strict is set, Batches
 // does not wait, and returns storage.ErrBeyondLimit.
@@ -125,12 +126,13 @@ func (r Reader) findRecord(
 ) (rec storage.Record, b storage.PartitionBatch, lease storage.Lease, err error) {
 	if r.isLocal(partition, offset) {
 		rec, b, lease, err = r.Log.ReadPartitionRecord(partition, offset, reserve)
-		if err == nil || r.isLocal(partition, offset) { // otherwise it was tiered in the meantime
+		// The record is in the bucket if the log has a stub for it, or if it was tiered in the meantime.
+		if err == nil || r.isLocal(partition, offset) && !errors.Is(err, batch.ErrStub) {
 			return rec, b, lease, err
 		}
+		lease.Release()
 	}
-	var oneBatch storage.Limit
-	batches, lease, err := r.Batches(nil, partition, offset, end, oneBatch)
+	batches, lease, err := r.batchAt(partition, offset, end)
 	onHeap := lease == storage.Lease{}
 	if len(batches) > 0 && onHeap && isLargeAndUncompressed(batches[0].Body) {
 		// The returned record keeps the whole batch in memory, so that memory must be reserved. Drop the batch while
@@ -138,7 +140,7 @@ func (r Reader) findRecord(
 		bytes := len(batches[0].Body)
 		batches = nil
 		if err = reserve(bytes); err == nil {
-			batches, lease, err = r.Batches(nil, partition, offset, end, oneBatch)
+			batches, lease, err = r.batchAt(partition, offset, end)
 		}
 		reserve = Unreserved // a second call would replace the reservation
 	}
@@ -153,6 +155,13 @@ func (r Reader) findRecord(
 		return rec, b, lease, cmp.Or(err, storage.ErrNoRecord)
 	}
 	return rec, batches[0], lease, nil
+}
+
+// batchAt returns the first batch in the offset range [offset, end), if there is one, whatever the isolation level.
+func (r Reader) batchAt(partition uint32, offset, end uint64) ([]storage.PartitionBatch, storage.Lease, error) {
+	var oneBatch storage.Limit
+	batches, _, lease, err := r.With(ReadAll).Visible(nil, partition, offset, end, oneBatch)
+	return batches, lease, err
 }
 
 // isLargeAndUncompressed reports whether a batch is large enough to count against a reader's memory budget, and needs

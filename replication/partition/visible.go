@@ -32,6 +32,9 @@ func (r Reader) With(isolation Isolation) Reader {
 // Visible appends a partition's batches in the offset range [offset, end) to dst, except those that the isolation level
 // hides. It also returns the offset for the next call, which advances unless the last stable offset is reached. The
 // lease keeps memory-mapped batches valid, and the caller must release it even if there are none.
+//
+// Stubs are replaced with their batches. All batches are then on the heap, and there is no lease. If the first one must
+// be downloaded and limit.Strict is set, Visible does not wait, and returns storage.ErrBeyondLimit.
 func (r Reader) Visible(dst []storage.PartitionBatch, partition uint32, offset, end uint64,
 	limit storage.Limit) (batches []storage.PartitionBatch, next uint64, lease storage.Lease, err error) {
 	var view catalog.View
@@ -42,7 +45,11 @@ func (r Reader) Visible(dst []storage.PartitionBatch, partition uint32, offset, 
 	if err != nil || offset >= end {
 		return dst, offset, lease, err
 	}
-	all, lease, err := r.Batches(dst, partition, offset, end, limit)
+	scanLimit, resolves := limit, r.isDirect(partition)
+	if resolves {
+		scanLimit = storage.Limit{Bytes: stubScanBytes} // the limit applies to the real lengths
+	}
+	all, lease, err := r.Batches(dst, partition, offset, end, scanLimit)
 	// If there are no batches, all records of the range were removed.
 	if err != nil || len(all) == len(dst) {
 		return dst, end, lease, err
@@ -57,7 +64,16 @@ func (r Reader) Visible(dst []storage.PartitionBatch, partition uint32, offset, 
 		}
 		if !hidden {
 			batches = append(batches, b)
+			// A salvaged log can have stubs in a topic that is not direct.
+			resolves = resolves || isStub(b) && !r.keepsStubs
 		}
+	}
+	if resolves {
+		batches, next, err = r.resolveVisible(partition, batches, len(dst), next, lease, limit)
+		if err != nil {
+			next = offset
+		}
+		return batches, next, storage.Lease{}, err
 	}
 	return batches, next, lease, nil
 }

@@ -24,6 +24,8 @@ const (
 // wraps [ErrBucket].
 var ErrSlow = fmt.Errorf("%w: it responds slowly: retry", ErrBucket)
 
+var errNoBucket = fmt.Errorf("%w: this node has none: start it with --bucket", ErrBucket)
+
 var errSilent = fmt.Errorf("%w: it has not responded for %v: check the bucket and the network",
 	ErrBucket, maxDownloadWait)
 
@@ -57,7 +59,7 @@ func (r Reader) WithoutWaiting() Reader {
 // getOrDownload returns the first part of a tiered object that req asks for, from the cache or by downloading it.
 func (r Reader) getOrDownload(req downloadRequest) (*cacheEntry, error) {
 	if r.Cache == nil {
-		return nil, fmt.Errorf("%w: this node has none: start it with --bucket", ErrBucket)
+		return nil, errNoBucket
 	}
 	if r.lookup != nil {
 		// Inside Reader.Each, a call that needs a download is postponed instead of blocking.

@@ -151,7 +151,7 @@ type OtherLeftovers struct {
 	// topic. It includes the records of aborted transactions if the cleaner has removed them.
 	Removed uint64
 	// RemovedFrom names the existing topics to which the removed records may have belonged, and Tiered describes the
-	// ranges of offsets in tiered storage that may have some of them.
+	// ranges of offsets in the bucket that may have some of them.
 	RemovedFrom, Tiered []string
 	// Aborted counts the records of aborted transactions.
 	Aborted uint64
@@ -178,6 +178,7 @@ type leftoverScan struct {
 
 	nextOffsets map[uint32]uint64 // by partition: the offset after the last record so far
 	hasGap      map[uint32]bool   // the partitions in which offsets are missing before a leftover
+	firstStubs  map[uint32]uint64 // by partition: the offset of the first leftover that is in a bundle
 	cleanedEnd  uint64            // the global offset from which no record was removed from the files
 	seenChanges map[topicChange]bool
 }
@@ -204,6 +205,7 @@ func (s *Source) Leftovers(ctx context.Context, fork Fork, visit func(*Leftover)
 		spanning: map[int64]uint64{}, unconfirmed: map[int64]uint64{}, open: map[int64]uint64{},
 		openAtEnd:   map[int64][]catalog.Start{},
 		nextOffsets: map[uint32]uint64{}, hasGap: map[uint32]bool{}, seenChanges: map[topicChange]bool{},
+		firstStubs: map[uint32]uint64{},
 	}
 	l.outcomes = l.topics.LogView().Outcomes
 	for _, t := range l.topics.Transactions().Open() {
@@ -348,6 +350,10 @@ func (l *leftoverScan) visitBatch(e *storage.Entry, offset uint64, row batch.Row
 		Outcome:     l.outcomeOf(e, offset, row, body),
 		MaybeShared: l.fork.maybeShared(e),
 	}
+	if batch.IsStub(body) {
+		l.visitStub(offset, row, aborted, topicExists && row.Offset+uint64(row.Count) > view.Start)
+		return nil
+	}
 	records, err := batch.Open(body, row.Offset, storage.MaxDecompressedBytes)
 	if err != nil {
 		return err
@@ -381,6 +387,23 @@ func (l *leftoverScan) visitBatch(e *storage.Entry, offset uint64, row batch.Row
 	}
 }
 
+// visitStub counts the records of the stub at a global offset. Only the bucket has them, so they count as removed.
+func (l *leftoverScan) visitStub(offset uint64, row batch.Row, aborted, readable bool) {
+	countedAlready := offset >= l.fork.Offset && offset < l.cleanedEnd
+	if countedAlready {
+		l.Removed -= uint64(row.Count)
+	}
+	if aborted {
+		l.Aborted += uint64(row.Count)
+		return
+	}
+	l.Removed += uint64(row.Count)
+	l.hasGap[row.Partition] = true
+	if _, known := l.firstStubs[row.Partition]; readable && !known {
+		l.firstStubs[row.Partition] = row.Offset
+	}
+}
+
 // outcomeOf returns the outcome of the batch of e that begins at a global offset, provided that it is not aborted.
 func (l *leftoverScan) outcomeOf(e *storage.Entry, offset uint64, row batch.Row, body []byte) Outcome {
 	includesBatch := func(s catalog.Start) bool { return s.Partition == row.Partition && s.Offset <= row.Offset }
@@ -397,8 +420,12 @@ func (l *leftoverScan) outcomeOf(e *storage.Entry, offset uint64, row batch.Row,
 func (l *leftoverScan) locateRemoved(topics []catalog.Topic) {
 	for _, t := range topics {
 		hasGap := false
-		for _, partition := range t.Partitions {
+		for index, partition := range t.Partitions {
 			usage, _ := l.topics.Usage(partition) // the partition exists
+			if first, found := l.firstStubs[partition]; found {
+				l.Tiered = append(l.Tiered, fmt.Sprintf("offsets %d to %d of the direct topic %q, partition %d",
+					first, usage.End-1, t.Name, index))
+			}
 			if !l.hasGap[partition] && l.nextOffsets[partition] >= usage.End {
 				continue
 			}

@@ -125,6 +125,7 @@ func (s *Source) beginArchivedSegments() {
 	if s.opts.neededObjects != nil {
 		// The backup is being verified, so collect the tiered objects that a restore to this point needs.
 		s.opts.neededObjects.addLive(s)
+		s.noteNeededFolders()
 	}
 }
 

@@ -245,10 +245,10 @@ func (s *Source) mayHaveLostEnd(partition uint32) bool {
 	return lostLaterEntry && usage.End > s.endOffsets[partition]
 }
 
-// mayHaveTieredObjects reports whether the log shows any sign of tiered storage. It checks several signs, because
-// damage may have destroyed the state file or any entry.
+// mayHaveTieredObjects reports whether the log shows any sign of tiered storage or direct topics. It checks several
+// signs, because damage may have destroyed the state file or any entry.
 func (s *Source) mayHaveTieredObjects() bool {
-	return s.TieredUpTo > 0 ||
+	return s.TieredUpTo > 0 || len(s.bundles.last) > 0 ||
 		s.catalog.Reader().Objects().Count() > 0 ||
 		s.catalog.Reader().AnyPolicy(func(p catalog.Policy) bool { return p.Tiering.Enabled })
 }

@@ -45,6 +45,8 @@ type Options struct {
 	// Copy makes the new log independent of the files of the old one. Otherwise it shares most segments with it, as
 	// hard links, if the file system has them.
 	Copy bool
+	// ListBundles remembers every bundle of the direct topics, for [Verifier.Log]. That takes about 50 bytes for each.
+	ListBundles bool
 	// SegmentBytes is the size of new segments. Default: storage.DefaultSegmentBytes.
 	SegmentBytes int64
 	// Progress, if set, is called with the number of bytes that were read since its last call. Open reads the log once,
@@ -116,6 +118,7 @@ type Source struct {
 	salvage    salvage
 	stopIndex  uint64           // index at which to end
 	markerKeys map[int64]string // by producer: the key of the record that began its open transaction
+	bundles    bundleIndex
 	partitionCoverage
 
 	converting        bool   // the log was written with the storage library, and is being converted for a server
@@ -417,6 +420,7 @@ func (s *Source) addEntry(seg *segment, e *storage.Entry) error {
 			}
 		}
 		s.noteBatch(&row, records)
+		s.noteStub(&row, body, e.Index)
 		s.lastEntryIndexes[row.Partition] = e.Index
 		if len(body) >= batch.HeaderSize && batch.Control(body) {
 			// The batch holds transaction markers.

@@ -8,6 +8,7 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/zue-log/zue/storage/batch"
 	"github.com/zue-log/zue/storage/bucket"
 	"github.com/zue-log/zue/storage/repository"
 )
@@ -35,6 +36,8 @@ type Verifier struct {
 	Transfer repository.Transfer
 
 	intact map[repository.Tiered]bool // the tiered objects verified so far, which are not downloaded again
+	// intactBundles is the same for the bundles of direct topics, each with the index of the bucket that has it.
+	intactBundles map[batch.BundleID]int
 }
 
 // Verdict is the result of verifying a backup.
@@ -80,8 +83,8 @@ func (n neededObjects) labelUnusedBy(newest *Source) {
 	}
 }
 
-// Log verifies the tiered objects of a log that [Open] has read. The error wraps [ErrNoBucket], or is one of
-// [Source.Topics] or of a bucket.
+// Log verifies the tiered objects of a log that [Open] has read and, with Options.ListBundles, its bundles. The error
+// wraps [ErrNoBucket], or is one of [Source.Topics] or of a bucket.
 func (v *Verifier) Log(ctx context.Context, s *Source) (*Verdict, error) {
 	if err := s.checkUsable(); err != nil {
 		return nil, err
@@ -89,7 +92,9 @@ func (v *Verifier) Log(ctx context.Context, s *Source) (*Verdict, error) {
 	verdict := &Verdict{Newest: s, Bucket: v.Bucket}
 	needed := neededObjects{}
 	needed.addLive(s)
-	return verdict, v.checkObjects(ctx, verdict, needed)
+	bundles := neededBundles{}
+	bundles.add(s)
+	return verdict, v.checkBucket(ctx, verdict, needed, bundles)
 }
 
 // Repository verifies all restore points of a repository or, if base is not empty, those that begin with this base
@@ -138,11 +143,12 @@ func (v *Verifier) verifyOnce(ctx context.Context, b bucket.Bucket, base string)
 			return nil, err
 		}
 	}
-	needed, err := v.readLogs(ctx, verdict, c, base)
+	bundles := neededBundles{}
+	needed, err := v.readLogs(ctx, verdict, c, base, bundles)
 	if err != nil {
 		return nil, err
 	}
-	if err := v.checkObjects(ctx, verdict, needed); err != nil || !verifyAll {
+	if err := v.checkBucket(ctx, verdict, needed, bundles); err != nil || !verifyAll {
 		return verdict, err
 	}
 	// Check the remaining tiered objects too. The running cluster may need them, although the log entries that add them
@@ -160,14 +166,14 @@ func (v *Verifier) verifyOnce(ctx context.Context, b bucket.Bucket, base string)
 // readLogs replays the backups in c as a restore would, and adds any damage to verdict. It returns the tiered objects
 // that a restore to any point in them needs. If base is not "", it replays only from the base backup with that name.
 func (v *Verifier) readLogs(
-	ctx context.Context, verdict *Verdict, c *repository.Contents, base string,
+	ctx context.Context, verdict *Verdict, c *repository.Contents, base string, bundles neededBundles,
 ) (neededObjects, error) {
 	needed := neededObjects{}
 	// First replay what a restore to the latest point would read.
 	newest, err := c.Plan(repository.Point{BaseBackup: base})
 	if err == nil {
 		verdict.Bytes = newest.Size()
-		verdict.Newest, err = v.readLog(ctx, newest, needed)
+		verdict.Newest, err = v.readLog(ctx, newest, needed, bundles)
 	}
 	if err := verdict.recordIfDamage(err); err != nil {
 		return nil, err
@@ -182,7 +188,7 @@ func (v *Verifier) readLogs(
 		if verdict.Newest != nil && r.BaseBackups[0] == newest.BaseBackup {
 			continue // replayed above
 		}
-		_, err := v.readLog(ctx, c.PlanRange(r), needed)
+		_, err := v.readLog(ctx, c.PlanRange(r), needed, bundles)
 		if err := verdict.recordIfDamage(err); err != nil {
 			return nil, err
 		}
@@ -194,11 +200,13 @@ func (v *Verifier) readLogs(
 }
 
 // readLog verifies that the backup objects in plan form a valid log. It also finds the tiered objects that a restore to
-// any point after the base backup requires, and adds them to neededSet.
-func (v *Verifier) readLog(ctx context.Context, plan *repository.Plan, neededSet neededObjects) (*Source, error) {
+// any point after the base backup requires, and adds them to neededSet. It does the same for bundles.
+func (v *Verifier) readLog(
+	ctx context.Context, plan *repository.Plan, neededSet neededObjects, bundles neededBundles,
+) (*Source, error) {
 	// The objects that the replay collects count only if the log turns out to be valid.
 	collected := neededObjects{}
-	s, err := Inspect(ctx, plan, Options{Progress: v.Transfer.Progress, neededObjects: collected})
+	s, err := Inspect(ctx, plan, Options{Progress: v.Transfer.Progress, ListBundles: true, neededObjects: collected})
 	if err != nil {
 		return nil, err
 	}
@@ -207,6 +215,7 @@ func (v *Verifier) readLog(ctx context.Context, plan *repository.Plan, neededSet
 	}
 	collected.addLive(s) // the objects that consumers can still read at the end of the log
 	maps.Copy(neededSet, collected)
+	bundles.add(s)
 	return s, nil
 }
 
@@ -229,10 +238,11 @@ func (v *Verdict) recordIfDamage(err error) error {
 	return nil
 }
 
-// checkObjects verifies each needed tiered object, and adds any damage to verdict. Like a server, it reads an object
-// from the first bucket that has it.
-func (v *Verifier) checkObjects(ctx context.Context, verdict *Verdict, needed neededObjects) error {
-	if len(needed) == 0 {
+// checkBucket verifies the needed tiered objects and bundles, and adds any damage to verdict.
+func (v *Verifier) checkBucket(
+	ctx context.Context, verdict *Verdict, objects neededObjects, bundles neededBundles,
+) error {
+	if len(objects) == 0 && len(bundles) == 0 {
 		return nil
 	}
 	if verdict.Bucket == nil {
@@ -242,6 +252,17 @@ func (v *Verifier) checkObjects(ctx context.Context, verdict *Verdict, needed ne
 	if v.Locate != nil && verdict.Newest != nil {
 		buckets = v.Locate(verdict.Newest, buckets)
 	}
+	if err := v.checkObjects(ctx, verdict, objects, buckets); err != nil {
+		return err
+	}
+	return v.checkBundles(ctx, verdict, bundles, buckets)
+}
+
+// checkObjects verifies each needed tiered object, and adds any damage to verdict. Like a server, it reads an object
+// from the first bucket that has it.
+func (v *Verifier) checkObjects(
+	ctx context.Context, verdict *Verdict, needed neededObjects, buckets []bucket.Bucket,
+) error {
 	listed, err := repository.ListTiered(ctx, buckets[0])
 	if err != nil {
 		return err

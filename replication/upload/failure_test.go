@@ -57,7 +57,8 @@ func TestEachFailedRequestIsNoticed(t *testing.T) {
 			return
 		}
 		if failed != "" {
-			require.ErrorIs(t, errors.Join(s.Status().Err, s.Status().Tier.Err), errDown, "request %d: %s",
+			require.ErrorIs(t, errors.Join(s.Status().Err, s.Status().Tier.Err, s.Status().Direct.Err), errDown,
+				"request %d: %s",
 				failing, failed)
 			require.EqualValues(t, 1, s.Status().Failures)
 		}

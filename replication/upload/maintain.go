@@ -152,6 +152,7 @@ func (u *Uploader) listAndRotateBackups(ctx context.Context, p progress, listing
 		p.listingCount++
 		p.window = window
 		p.oldestBackupEndIndex = oldestBackupEndIndex(listing)
+		p.needsFolder = listing.NeedsFolder()
 		p.scrubList = toScrub
 	})
 	return cmp.Or(u.writeBaseIfDue(ctx, now, listingInterval), pruneErr)
@@ -330,6 +331,10 @@ func (u *Uploader) writeBaseBackup(ctx context.Context, p progress, mode baseBac
 	if err := u.checkBucketOwnership(ctx, p.leaderIdentity); err != nil {
 		return err
 	}
+	floors, err := u.floors(ctx)
+	if err != nil {
+		return err
+	}
 	began := u.opts.Now()
 	appended := u.opts.Log.Metrics().Bytes
 	snap, err := u.opts.Log.Snapshot(core.BackupState)
@@ -358,6 +363,7 @@ func (u *Uploader) writeBaseBackup(ctx context.Context, p progress, mode baseBac
 		Cluster:         p.cluster,
 		Time:            time.UnixMilli(nowMillis),
 		RestorableIndex: p.restorableEnd.Index,
+		Floors:          floors,
 		IfChanged:       mode == onlyIfChanged,
 		BeforeManifest: func() error {
 			return cmp.Or(u.checkBucketOwnership(ctx, p.leaderIdentity), u.confirmLeadership(ctx, p.term))

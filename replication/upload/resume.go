@@ -151,7 +151,7 @@ func (u *Uploader) checkNewBucket(ctx context.Context, findings *bucketFindings)
 	if !findings.state.Used() {
 		// The log records no claim, so it is new or restored. A restored log may refer to tiered objects. If none of
 		// them can be found, this is the wrong bucket.
-		lost, all, err := u.findLost(ctx)
+		lost, all, err := u.findAllLost(ctx)
 		if err == nil && all > 0 && len(lost) == all {
 			return ErrWrongBucket
 		}
@@ -164,6 +164,23 @@ func (u *Uploader) checkNewBucket(ctx context.Context, findings *bucketFindings)
 		}
 	}
 	return ErrWrongBucket
+}
+
+// findAllLost describes the tiered objects and the bundles that readers need but that no configured bucket has, and
+// returns how many it has looked for.
+func (u *Uploader) findAllLost(ctx context.Context) (lost []string, all int, err error) {
+	objects, allObjects, err := u.findLost(ctx)
+	if err != nil {
+		return nil, 0, err
+	}
+	for i := range objects {
+		lost = append(lost, u.opts.Node.Catalog().Objects().Describe(&objects[i]))
+	}
+	bundles, allBundles, err := u.findLostBundles(ctx, repository.WithFallbacks(u.buckets().Buckets()...))
+	for _, missing := range bundles {
+		lost = append(lost, missing.Error())
+	}
+	return lost, allObjects + allBundles, err
 }
 
 // findLost returns the tiered objects that readers need but that no configured bucket has, and the total number of
@@ -192,6 +209,10 @@ func (u *Uploader) findLost(ctx context.Context) (lost catalog.Objects, all int,
 // sets the log position at which the upload continues.
 func (u *Uploader) takeOver(ctx context.Context, findings *bucketFindings) error {
 	if err := repository.Acquire(ctx, u.bucket(), findings.cluster); err != nil {
+		return err
+	}
+	// This comes before the claim, because after a crash, only a missing claim shows that the bucket is a new one.
+	if err := u.restartGenerations(ctx, findings.term, !findings.claims.hasCurrent); err != nil {
 		return err
 	}
 	pruneAnnouncedClaims(&findings.state, findings.claims)
@@ -290,13 +311,13 @@ func (u *Uploader) Claim(ctx context.Context, acceptLoss bool) error {
 
 // checkNothingLost returns ErrLosesRecords if readers need a tiered object that no configured bucket has.
 func (u *Uploader) checkNothingLost(ctx context.Context) error {
-	lost, all, err := u.findLost(ctx)
+	lost, all, err := u.findAllLost(ctx)
 	if err != nil || len(lost) == 0 {
 		return err
 	}
 	return fmt.Errorf("%w: objects are missing from the bucket (%d of %d), such as %s; "+
 		"mount it, name the old one in --former-bucket, or add --accept-loss",
-		ErrLosesRecords, len(lost), all, u.opts.Node.Catalog().Objects().Describe(&lost[0]))
+		ErrLosesRecords, len(lost), all, lost[0])
 }
 
 // findBackupEnd returns the log position up to which the backup can be restored, or zero if there is none, and whether

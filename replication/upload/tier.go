@@ -95,6 +95,8 @@ type tierer struct {
 	missing           []missingObject          // objects that no bucket has
 	missingCheckedAt  time.Duration            // when the leader last looked whether a missing object is back
 
+	bundles bundleKeeper // of direct topics
+
 	// To prove that the nodes use the same bucket, the leader writes a marker object, and waits for them to see it.
 	awaitedClaim repository.Claim // the marker
 	awaitedSince time.Duration
@@ -156,7 +158,8 @@ func (u *Uploader) Tier(ctx context.Context) (more bool) {
 		if err != nil {
 			tiering.retryAt[work] = u.opts.Now() + u.opts.retryDelay()
 		}
-		if err != nil && work == collectingGarbage { // each attempt lists all objects
+		listsAll := work == collectingGarbage || work == keepingBundles || work == copyingBundles
+		if err != nil && listsAll { // so do not repeat it at once
 			tiering.retryAt[work] = u.opts.Now() + u.opts.Interval
 		}
 		if again && err == nil {
@@ -167,6 +170,10 @@ func (u *Uploader) Tier(ctx context.Context) (more bool) {
 	attempt(collectingGarbage, func(ctx context.Context) (bool, error) { return false, u.reconcileObjects(ctx, p) })
 	attempt(moving, u.moveRecords)
 	attempt(copying, u.copyFromFormerBuckets)
+	attempt(keepingBundles, func(ctx context.Context) (bool, error) {
+		return false, errors.Join(u.raiseGenerationIfDue(ctx), u.reconcileBundles(ctx, p))
+	})
+	attempt(copyingBundles, u.fillGaps)
 	u.publishTierStatus()
 	return more
 }
@@ -187,6 +194,7 @@ func (u *Uploader) publishTierStatus() {
 	}
 	u.updateInTerm(tiering.term, func(p *progress) {
 		p.tier = st
+		p.direct = tiering.bundles.status()
 		p.tierDueSince = earliestDueSince
 	})
 }

@@ -118,6 +118,9 @@ type Options struct {
 	// Parallel is how many archived segments (objects with new log entries), and how many tiered objects, are uploaded
 	// at a time. A base backup (a full copy of the log) uploads half as many files at a time. Default: 1.
 	Parallel int
+	// MayBeUnmounted treats the bucket like a directory, which can be replaced by an empty one without any error. It is
+	// for simulations.
+	MayBeUnmounted bool
 	// Serial makes the requests of parallel uploads one after the other, without goroutines. It is for simulations.
 	Serial bool
 	// ArchivedSegmentBytes is the size of entries at which an archived segment is full. Default: 64 MiB.
@@ -151,6 +154,8 @@ type Uploader struct {
 	follower   follower   // on a follower, Tier checks that the node sees the leader's bucket
 	scrubber   scrubber   // Scrub reads the bucket to find damage
 
+	admission admission // AdmitBundles checks the bundles of direct topics
+
 	majorityKeepsLonger atomic.Bool // a majority of the nodes is configured to keep backups longer than this node
 }
 
@@ -174,16 +179,19 @@ type progress struct {
 	listingRequests uint64 // incremented to ask for a listing of the bucket ahead of schedule
 	listingResult
 
-	tier         TierStatus     // without Lag and Err
+	tier         TierStatus // without Lag and Err
+	direct       DirectStatus
 	tierDueSince *time.Duration // since when an upload to tiered storage has been due, or nil
 }
 
 // listingResult is what the last listing of the whole bucket has found, for the tasks that delete and verify objects.
 type listingResult struct {
-	listingCount         uint64        // number of successful listings in this term
-	window               restoreWindow // how far back the backup must stay restorable
-	scrubList            *scrubList    // the objects to check for damage; nil once that task has taken them
-	oldestBackupEndIndex uint64        // the index at which the oldest base backup ends, or 0
+	listingCount uint64        // number of successful listings in this term
+	window       restoreWindow // how far back the backup must stay restorable
+	// the objects to check for damage; nil once that task has taken them
+	scrubList            *scrubList
+	oldestBackupEndIndex uint64                       // the index at which the oldest base backup ends, or 0
+	needsFolder          func(repository.Folder) bool // whether a base backup needs a folder of bundles
 }
 
 // restoreWindow says how far back the backup must stay restorable. The zero value means that nothing may be deleted.
@@ -236,6 +244,8 @@ const (
 	moving                   // uploading tiered objects
 	collectingGarbage        // deleting unneeded tiered objects
 	copying                  // copying tiered objects from a former bucket
+	keepingBundles           // raising the generation, and deleting bundles
+	copyingBundles           // copying bundles from a former bucket
 	kindsOfWork
 )
 
@@ -300,7 +310,8 @@ type Status struct {
 	// Damage is the first problem that the last listing found in the bucket.
 	Damage error
 
-	Tier TierStatus
+	Tier   TierStatus
+	Direct DirectStatus
 }
 
 // BucketsDiffer reports whether the nodes appear not to share one bucket: either this node cannot see what the cluster
@@ -343,6 +354,8 @@ func (u *Uploader) Status() Status {
 	st.NeedsOperator = isBucketUnusable(err)
 	st.Tier = p.tier
 	st.Tier.Err = cmp.Or(failures[moving], failures[collectingGarbage], failures[copying])
+	st.Direct = p.direct
+	st.Direct.Err = cmp.Or(failures[keepingBundles], failures[copyingBundles])
 	if p.tierDueSince != nil {
 		st.Tier.Lag = u.opts.Now() - *p.tierDueSince
 	}
@@ -493,6 +506,8 @@ func (u *Uploader) recordResult(ctx context.Context, work int, err error) {
 		moving:            "move tiered records to",
 		collectingGarbage: "delete tiered objects in",
 		copying:           "copy tiered objects to",
+		keepingBundles:    "look after the records of direct topics in",
+		copyingBundles:    "copy the records of direct topics to",
 	}[work]
 	needsOperator := isBucketUnusable(err) || errors.Is(err, ErrDifferentBuckets) || errors.Is(err, ErrUnconfirmed)
 	startedFailing := err != nil && earlier == nil

@@ -1,0 +1,303 @@
+package upload
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"math"
+	"slices"
+	"time"
+
+	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/replication/partition"
+	"github.com/zue-log/zue/replication/planted"
+	"github.com/zue-log/zue/storage/batch"
+	"github.com/zue-log/zue/storage/bucket"
+	"github.com/zue-log/zue/storage/repository"
+)
+
+// The cluster's own bucket can be missing bundles: after a restore, after a move to an outdated copy of the bucket, or
+// because someone has deleted them. Cheap samples raise the suspicion, and the log remembers it. The leader then
+// compares all stubs with the bucket, and copies what the former buckets have, until nothing is missing.
+
+// bundleKeeper is the state with which [Uploader.Tier] looks after the bundles during one term.
+type bundleKeeper struct {
+	reconciledListing uint64 // sequence number of the last listing after which it has deleted folders
+
+	compared bool                // the stubs need not be compared with the bucket again, for now
+	copied   bool                // the next comparison follows an attempt to copy
+	toCopy   []repository.Folder // from the former buckets
+
+	missing         *gap // the first one that copying has not filled, or nil
+	missingLookedAt time.Duration
+}
+
+// gap is a stub whose bundle is not in the cluster's own bucket.
+type gap struct {
+	partition.Stub
+	number   uint32 // of the partition
+	err      error  // describes it
+	inFormer bool   // a former bucket has the bundle, but it could not be copied
+}
+
+func (k *bundleKeeper) status() DirectStatus {
+	st := DirectStatus{Compared: k.compared, FoldersToCopy: len(k.toCopy)}
+	if k.missing != nil {
+		st.Damage = k.missing.err
+	}
+	return st
+}
+
+// Where firstStub begins its search.
+func fromStart(u catalog.Usage) uint64     { return u.Start }
+func fromLastBatch(u catalog.Usage) uint64 { return max(u.Start+1, u.End) - 1 }
+
+// firstStub returns a partition's first stub from some offset on. A partition that has been deleted has none.
+func (u *Uploader) firstStub(
+	ctx context.Context, number uint32, from func(catalog.Usage) uint64,
+) (stub partition.Stub, found bool, err error) {
+	usage, err := u.opts.Node.Catalog().Usage(number)
+	if errors.Is(err, catalog.ErrUnknown) {
+		return stub, false, nil
+	}
+	if err != nil {
+		return stub, false, err
+	}
+	for stub, err := range u.opts.Node.Partitions().Stubs(ctx, number, from(usage), usage.End) {
+		return stub, err == nil, err
+	}
+	return stub, false, nil
+}
+
+// sampleBundles returns the bundles of the first stubs that the searches find in the direct partitions, each with the
+// name of its topic.
+func (u *Uploader) sampleBundles(
+	ctx context.Context, searches ...func(catalog.Usage) uint64,
+) (sample []sampledBundle, err error) {
+	seen := map[batch.BundleID]bool{}
+	for _, t := range u.opts.Node.Catalog().Objects().DirectTopics().Topics {
+		for _, number := range t.Partitions {
+			for _, from := range searches {
+				stub, found, err := u.firstStub(ctx, number, from)
+				if err != nil {
+					return nil, err
+				}
+				if found && !seen[stub.Bundle] {
+					seen[stub.Bundle] = true
+					sample = append(sample, sampledBundle{stub.Bundle, t.Name})
+				}
+			}
+		}
+	}
+	return sample, nil
+}
+
+type sampledBundle struct {
+	batch.BundleID
+	topic string
+}
+
+// findLostBundles looks in a bucket for the bundles of each direct partition's first and last stub. It returns an error
+// for each one that is missing, and how many it has looked for.
+func (u *Uploader) findLostBundles(ctx context.Context, in bucket.Bucket) (lost []error, all int, err error) {
+	sample, err := u.sampleBundles(ctx, fromStart, fromLastBatch)
+	for _, b := range sample {
+		err := repository.CheckBundle(ctx, in, b.BundleID)
+		if errors.Is(err, repository.ErrMissing) {
+			lost = append(lost, fmt.Errorf("topic %q: %w", b.topic, err))
+		} else if err != nil {
+			return nil, 0, err
+		}
+	}
+	return lost, len(sample), err
+}
+
+// isNewestBundleMissing reports whether the bucket is missing the newest bundle, as an outdated copy of it is.
+func (u *Uploader) isNewestBundleMissing(ctx context.Context) (bool, error) {
+	sample, err := u.sampleBundles(ctx, fromLastBatch)
+	if len(sample) == 0 {
+		return false, err
+	}
+	newest := slices.MaxFunc(sample, func(a, b sampledBundle) int {
+		return cmp.Or(cmp.Compare(a.Generation, b.Generation), bytes.Compare(a.Name[:], b.Name[:]))
+	})
+	err = repository.CheckBundle(ctx, u.bucket(), newest.BundleID)
+	if errors.Is(err, repository.ErrMissing) {
+		return true, nil
+	}
+	return false, err
+}
+
+// setIncomplete records in the log whether the bucket may be missing bundles.
+func (u *Uploader) setIncomplete(ctx context.Context, incomplete bool) error {
+	if u.opts.Node.Catalog().Objects().Generation().Incomplete == incomplete {
+		return nil
+	}
+	return u.opts.Node.Append(ctx, core.NewControl(catalog.SetIncomplete(u.tierer.term, incomplete)))
+}
+
+// fillGaps does the next step towards a bucket that has all bundles, and reports whether there is more to do.
+func (u *Uploader) fillGaps(ctx context.Context) (more bool, err error) {
+	k := &u.tierer.bundles
+	metadata, hasFormers := u.opts.Node.Catalog().Objects(), len(u.buckets().FormerBuckets) > 0
+	switch {
+	case len(k.toCopy) > 0:
+		return u.copyFolder(ctx)
+	case k.compared:
+		return u.lookForMissing(ctx)
+	case !metadata.Generation().Incomplete && !hasFormers:
+		k.compared = true
+		return false, nil
+	}
+	folders, first, err := u.findGaps(ctx)
+	if err != nil {
+		return false, err
+	}
+	if err := u.setIncomplete(ctx, first != nil); err != nil {
+		return false, err
+	}
+	if planted.Bug("inherited bundles not copied") {
+		hasFormers = false
+	}
+	if first != nil && hasFormers && !k.copied {
+		k.toCopy, k.copied = folders, true
+		return true, nil
+	}
+	if first != nil {
+		first.inFormer = u.hasBundle(ctx, first.Bundle)
+	}
+	if first != nil && k.missing == nil {
+		u.opts.Logger.Error("records of a direct topic are missing from the bucket",
+			"bucket", u.bucket().String(), "err", first.err)
+	}
+	k.compared, k.copied, k.missing = true, false, first
+	return false, nil
+}
+
+// hasBundle reports whether any configured bucket is known to have a bundle.
+func (u *Uploader) hasBundle(ctx context.Context, id batch.BundleID) bool {
+	return repository.CheckBundle(ctx, repository.WithFallbacks(u.buckets().Buckets()...), id) == nil
+}
+
+// lookForMissing starts another comparison if the operator has put the missing bundle back, or trimmed past it.
+func (u *Uploader) lookForMissing(ctx context.Context) (more bool, _ error) {
+	k := &u.tierer.bundles
+	if k.missing == nil || u.opts.Now()-k.missingLookedAt < u.opts.Interval {
+		return false, nil
+	}
+	k.missingLookedAt = u.opts.Now()
+	usage, err := u.opts.Node.Catalog().Usage(k.missing.number)
+	removed := err != nil || usage.Start >= k.missing.End
+	k.compared = !removed && (k.missing.inFormer || !u.hasBundle(ctx, k.missing.Bundle))
+	return !k.compared, nil
+}
+
+// findGaps compares all live stubs with the cluster's own bucket. It returns the folders that are missing a bundle, and
+// the first such bundle.
+func (u *Uploader) findGaps(ctx context.Context) (folders []repository.Folder, first *gap, err error) {
+	for _, t := range u.opts.Node.Catalog().Objects().DirectTopics().Topics {
+		c := comparison{Uploader: u, topic: t, listed: map[repository.Folder]map[string]bool{}}
+		if err := c.run(ctx); err != nil {
+			return nil, nil, err
+		}
+		folders = append(folders, c.incomplete...)
+		first = cmp.Or(first, c.first)
+	}
+	return folders, first, nil
+}
+
+// comparison compares the stubs of one topic with the bucket. It advances through all partitions one generation at a
+// time, so that it needs the listings of only two folders at once.
+type comparison struct {
+	*Uploader
+	topic  catalog.Topic
+	listed map[repository.Folder]map[string]bool // the keys in each folder
+
+	incomplete []repository.Folder
+	first      *gap
+}
+
+func (c *comparison) run(ctx context.Context) error {
+	// The bundles of these ranges were uploaded before any of the listings.
+	unread := make([]catalog.Usage, len(c.topic.Partitions))
+	for i, number := range c.topic.Partitions {
+		unread[i], _ = c.opts.Node.Catalog().Usage(number) // it is empty if the topic has just been deleted
+	}
+	const none = math.MaxUint64
+	for generation := uint64(0); generation != none; {
+		next := uint64(none)
+		for i, number := range c.topic.Partitions {
+			from := unread[i].Start
+			unread[i].Start = unread[i].End
+			for stub, err := range c.opts.Node.Partitions().Stubs(ctx, number, from, unread[i].End) {
+				if err == nil && stub.Bundle.Generation > generation {
+					next, unread[i].Start = min(next, stub.Bundle.Generation), stub.Offset
+					break
+				}
+				if err == nil {
+					err = c.check(ctx, i, stub)
+				}
+				if err != nil {
+					return err
+				}
+			}
+		}
+		generation = next
+		oldest := catalog.OldestAccepted(generation)
+		maps.DeleteFunc(c.listed, func(f repository.Folder, _ map[string]bool) bool { return f.Generation < oldest })
+	}
+	return nil
+}
+
+// check notes a gap if the bucket does not have the bundle of a stub in the partition with this index.
+func (c *comparison) check(ctx context.Context, index int, stub partition.Stub) error {
+	folder := repository.Folder{Topic: stub.Bundle.Topic, Generation: stub.Bundle.Generation}
+	if c.listed[folder] == nil {
+		objects, err := c.bucket().List(ctx, folder.String(), "")
+		if err != nil {
+			return err
+		}
+		c.listed[folder] = map[string]bool{}
+		for _, o := range objects {
+			c.listed[folder][o.Key] = true
+		}
+	}
+	key := repository.BundleKey(stub.Bundle)
+	if c.listed[folder][key] {
+		return nil
+	}
+	if !slices.Contains(c.incomplete, folder) {
+		c.incomplete = append(c.incomplete, folder)
+	}
+	if c.first == nil {
+		c.first = &gap{Stub: stub, number: c.topic.Partitions[index], err: fmt.Errorf(
+			"offsets %d to %d of topic %q, partition %d: %w: %s",
+			stub.Offset, stub.End-1, c.topic.Name, index, repository.ErrMissing, key)}
+	}
+	return nil
+}
+
+// copyFolder copies the next folder of bundles from the former buckets, and reports whether there is more to do.
+func (u *Uploader) copyFolder(ctx context.Context) (bool, error) {
+	tiering := &u.tierer
+	// The operator will delete the former bucket afterwards, so the other nodes must be able to read the new one.
+	if !tiering.bucketShared {
+		return u.majoritySeesClaim(ctx)
+	}
+	if err := u.checkBucketStillClaimed(ctx, tiering.leaderIdentity); err != nil {
+		return false, err
+	}
+	pace := func(bytes int) { u.opts.Tier.Pace(ctx, bytes) }
+	for _, former := range u.buckets().FormerBuckets {
+		err := tiering.bundles.toCopy[0].Copy(ctx, former, u.bucket(), u.transferOptions(u.opts.Parallel, pace))
+		if err != nil {
+			return false, err
+		}
+	}
+	tiering.bundles.toCopy = tiering.bundles.toCopy[1:]
+	return true, nil
+}
