@@ -195,6 +195,10 @@ func (in *instance) describeBucket(st *api.Status) {
 		if len(tiered) > 0 || topics.AnyPolicy(func(p catalog.Policy) bool { return p.Tiering.Uploads }) {
 			st.Warnings = append(st.Warnings, "topics are tiered, but this node can neither read nor upload their "+
 				"older records: start it with --bucket")
+		} else if topics.Objects().HasDirectTopics() {
+			st.Warnings = append(st.Warnings,
+				"the cluster has direct topics, but this node can neither read nor write "+
+					"their records: start it with --bucket")
 		} else if topics.BucketState().Used() && !in.member.opts.Server.NoBucket {
 			st.Warnings = append(st.Warnings,
 				"the cluster has had a continuous backup, but this node was started without --bucket: "+
@@ -241,6 +245,27 @@ func (in *instance) describeBucket(st *api.Status) {
 	if uploads.Leading && !uploads.Tier.Listed && len(o.FormerBuckets) > 0 {
 		st.Bucket.Tier.ObjectsToCopy = st.Bucket.Tier.Objects
 	}
+	st.Bucket.Tier.Direct = in.directStatus(&o, &uploads)
+}
+
+// directStatus returns the state of the direct topics.
+func (in *instance) directStatus(o *replication.Backup, uploads *replication.BackupStatus) api.DirectStatus {
+	bundles := in.broker.Bundles()
+	st := api.DirectStatus{
+		Topics:        len(in.node.Catalog().Objects().DirectTopics().Topics),
+		Bundles:       bundles.Bundles,
+		Bytes:         bundles.Bytes,
+		Failures:      bundles.Failures,
+		WaitingBytes:  in.broker.Limits.Direct.Taken(),
+		FoldersToCopy: uploads.Direct.FoldersToCopy,
+		Damage:        textOf(uploads.Direct.Damage),
+		Problem:       textOf(uploads.Direct.Err),
+	}
+	if uploads.Leading && !uploads.Direct.Compared && len(o.FormerBuckets) > 0 && st.Topics > 0 {
+		// Otherwise, the operator might conclude that the former bucket can be deleted.
+		st.FoldersToCopy = max(st.FoldersToCopy, 1)
+	}
+	return st
 }
 
 // backupStatus converts the settings and the progress of the continuous backup to the status that clients get.

@@ -187,6 +187,13 @@ func (c *matrixClient) sendForwarded(t *testing.T, r matrixRow) matrixResponse {
 	if e := decoded[struct{ Error *errcode.Error }](t, text).Error; e != nil {
 		return judgeWireError(e.Kind.Code(), text)
 	}
+	// Some operations have a result for each partition.
+	var listed struct {
+		Result []struct{ Error *errcode.Error }
+	}
+	if json.Unmarshal([]byte(text), &listed) == nil && len(listed.Result) > 0 && listed.Result[0].Error != nil {
+		return judgeWireError(listed.Result[0].Error.Kind.Code(), text)
+	}
 	return matrixResponse{outcomeServed, text}
 }
 

@@ -255,9 +255,11 @@ func wholeStatus(name, request string) matrixRow {
 // sender may not know of a revocation yet.
 var internalRows = []matrixRow{
 	row("append", "write $topic", `$appendFrame`),
+	row("append.stubs", "write $topic", `{"stubs":[{"partition":$number}]}`).thenFails("stub"),
 	row("audit.append", "role zue-admin", `{"Topic":"$topic"}`).thenFails("not an audit topic"),
 	row("cluster.quorum", "describe $cluster", `{}`),
 	row("group.configured", "describe-configs $cluster", `{}`),
+	row("homes", anyUser, `{}`),
 	row("producer.id", "write $any", `""`).or("idempotent-write $cluster"),
 	row("producer.id", "write transaction:$newTransaction", `"$newTransaction"`),
 	row("queue.acknowledge", needsWorker+", write $results", `{"Group":"$queue",
@@ -265,6 +267,7 @@ var internalRows = []matrixRow{
 	row("queue.receive", needsWorker, `{"Group":"$queue","Topic":"$topic","MaxRecords":1}`),
 	row("topic.commit", "create $new", `{"Changes":[{"Op":1,"Name":"$new","Partitions":1}],"Administrator":true}`).
 		or("create $cluster"),
+	row("trim", "delete $topic", `[{"topic":"$topic","offset":1}]`),
 	row("user.commit", "alter $cluster", `[{"Op":3,"Name":"$user"}]`),
 }
 

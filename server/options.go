@@ -353,6 +353,7 @@ func (o *Options) plan() limit.Plan {
 		// Requests is shared by all connections. Request is for one large request, which may come on top of that.
 		Requests: o.MaxMemory / 8,
 		Request:  max(o.MaxMemory/4, minRequestMemory),
+		Direct:   o.MaxMemory / 8,
 		Members:  o.MaxMemory / 16,
 		Offsets:  o.MaxMemory / 8,
 		// A quarter of the bytes in flight is left for the entries that the node appends itself.

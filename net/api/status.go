@@ -194,6 +194,26 @@ type BucketStatus struct {
 	Tier TierStatus `json:"tier,omitzero"`
 }
 
+// DirectStatus describes the direct topics, whose producers write to the bucket. TierStatus counts their downloads.
+type DirectStatus struct {
+	// Topics is the number of direct topics.
+	Topics int `json:"topics"`
+	// Bundles and Bytes count what this node has uploaded since its start, and Failures its failed uploads.
+	Bundles  uint64 `json:"bundles"`
+	Bytes    uint64 `json:"bytes"`
+	Failures uint64 `json:"failures"`
+	// WaitingBytes is the memory of the batches that are on their way from this node to the bucket.
+	WaitingBytes int64 `json:"waiting_bytes"`
+
+	// The remaining fields are zero on followers. FoldersToCopy is the number of folders of bundles that must still be
+	// copied from a former bucket. It is at least 1 until the leader has found that none is left.
+	FoldersToCopy int `json:"folders_to_copy,omitempty"`
+	// Damage describes a bundle that is missing.
+	Damage string `json:"damage,omitempty"`
+	// Problem is the error of the last attempt to copy or delete bundles.
+	Problem string `json:"problem,omitempty"`
+}
+
 // TierStatus describes tiered storage: the records that have moved from the nodes' disks to object storage.
 type TierStatus struct {
 	// Objects and Bytes count the objects that have records.
@@ -209,6 +229,8 @@ type TierStatus struct {
 	ReadBytes    int64  `json:"read_bytes"`
 	ReadFailures uint64 `json:"read_failures"`
 	ReadProblem  string `json:"read_problem,omitempty"`
+	// Direct describes the other records that only the bucket has: those of direct topics.
+	Direct DirectStatus `json:"direct,omitzero"`
 
 	// The remaining fields are zero on followers. BacklogBytes is the size of the records that are past their local
 	// retention but not uploaded yet. LagSeconds is how long a partition has continuously had enough backlog for an

@@ -73,6 +73,7 @@ type Retention struct {
 	Millis  int64 `json:"ms" doc:"retention.ms, or -1 if no age limit applies."`
 	Bytes   int64 `json:"bytes" doc:"retention.bytes, or -1 if no size limit applies."`
 	Tiered  bool  `json:"tiered,omitempty" doc:"Older records move to the bucket."`
+	Direct  bool  `json:"direct,omitempty" doc:"Kafka's producers write the records to the bucket."`
 }
 
 // TopicDetails is the result of [DescribeTopic].

@@ -385,7 +385,7 @@ func (r *rebuilder) warnOfLeftovers(l *leftoverReport, other rebuild.OtherLeftov
 			units.Count(l.Removed, "record"), cmp.Or(strings.Join(l.RemovedFrom, ", "), "none")))
 	}
 	if len(l.Tiered) > 0 {
-		r.warn(fmt.Sprintf("tiered storage may have the only copy of %s; to read them, run \"zue-server restore %s "+
+		r.warn(fmt.Sprintf("the bucket may have the only copy of %s; to read them, run \"zue-server restore %s "+
 			"<new_data_dir>\", and start a separate server there", strings.Join(l.Tiered, ", "), r.result.Dir))
 	}
 	if other.Cleaned {

@@ -83,7 +83,7 @@ func TestBucketAfterPromotion(t *testing.T) {
 	t.Run("an object is not copied yet", func(t *testing.T) {
 		hide(t, folder)
 		for _, source := range []string{folder, s.standbyDir} {
-			require.Contains(t, succeeds(t, "verify", source), "still needed for 1 tiered object")
+			require.Contains(t, succeeds(t, "verify", source), "still needed for 1 object")
 			text := succeeds(t, "restore", source, t.TempDir())
 			require.NotContains(t, text, "Warning")
 			require.Contains(t, text, start+top+"\n")

@@ -47,6 +47,7 @@ type rebuilder struct {
 	bytesRead       atomic.Int64             // for the progress bar
 	sourceBytes     int64                    // size of the source log in bytes
 	bucket          string                   // the old cluster's --bucket, if it is known
+	missingBundles  []error                  // the bundles of direct topics that are not in that bucket
 	tieredListings  []repository.TieredSizes // the tiered objects in that bucket, if it was listed
 	result          rebuildReport
 	report          any // what --json prints; default: result

@@ -171,6 +171,7 @@ func (r *rebuilder) restoreRepository(
 		if len(src.Promotions()) > 0 { // the listing of the folder does not have the objects that are not copied yet
 			r.listTiered(ctx, src)
 		}
+		r.findMissingBundles(ctx, src)
 		r.printSource(src)
 		err := r.restoreUsers(ctx, src, contents)
 		r.bytesRead.Store(0)

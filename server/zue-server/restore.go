@@ -149,6 +149,7 @@ func (r *rebuilder) restoreFiles(
 		return nil, core.Identity{}, fmt.Errorf("the backup is damaged: %w; use another backup", src.Damage[0])
 	}
 	r.listTiered(ctx, src)
+	r.findMissingBundles(ctx, src)
 	r.printSource(src)
 	if refusal, _ := cluster.ReadRefusal(source); refusal != nil && refusal.Promotion != nil {
 		r.warn(fmt.Sprintf("a promoted standby has replaced this log's cluster with cluster %016x; this log still has "+

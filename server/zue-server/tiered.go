@@ -29,29 +29,42 @@ type tieredReport struct {
 	Bytes   int64  `json:"bytes"`
 	Bucket  string `json:"bucket,omitempty"` // for --former-bucket, if it is known
 	Absent  int    `json:"absent,omitempty"` // number of objects that are missing from the bucket
+	// DirectTopics names the topics whose records are in bundles, which Objects and Bytes do not count.
+	DirectTopics []string `json:"direct_topics,omitempty"`
 }
 
 // printTiered prints how much of a log is in tiered storage, if any, and warns about objects that are missing from the
 // bucket according to r.tieredListings.
 func (r *rebuilder) printTiered(src *rebuild.Source) {
 	objects, bytes, absent := src.Objects(r.tieredListings...)
-	if objects == 0 {
+	direct := src.DirectTopics()
+	if objects == 0 && len(direct) == 0 {
 		return
 	}
-	r.result.Tiered = &tieredReport{Objects: objects, Bytes: bytes, Bucket: bucketURL(r.bucket), Absent: len(absent)}
+	absent = append(absent, r.missingBundles...)
+	r.result.Tiered = &tieredReport{
+		Objects: objects, Bytes: bytes, Bucket: bucketURL(r.bucket), Absent: len(absent), DirectTopics: direct,
+	}
 	where := cmp.Or(r.bucket, "the bucket of its cluster")
 	if core.IsPromoted(src.Cluster) {
 		where = fmt.Sprintf("the folder cluster-%016x of %s", src.Cluster, where)
 	}
-	fmt.Fprintf(r.out,
-		"Its tiered records are only in %s: %s in %s. No data directory or backup of zue-client has them.\n",
-		where, units.Size(bytes), units.Count(objects, "object"))
+	if objects > 0 {
+		fmt.Fprintf(r.out,
+			"Its tiered records are only in %s: %s in %s. No data directory or backup of zue-client has them.\n",
+			where, units.Size(bytes), units.Count(objects, "object"))
+	}
+	if len(direct) > 0 {
+		fmt.Fprintf(r.out, "The records of %s, such as %s, are only in %s. "+
+			"No data directory or backup of zue-client has them.\n", units.Count(len(direct), "direct topic"),
+			direct[0], where)
+	}
 	for _, err := range absent[:min(len(absent), maxNamedObjects)] {
 		r.warn(err.Error())
 	}
 	if len(absent) > maxNamedObjects {
 		r.warn(fmt.Sprintf("the bucket is missing another %s",
-			units.Count(len(absent)-maxNamedObjects, "tiered object")))
+			units.Count(len(absent)-maxNamedObjects, "object")))
 	}
 	if len(absent) > 0 {
 		fmt.Fprintln(r.out, "If the old cluster had a --former-bucket, a new one needs that location, too.")
@@ -79,6 +92,23 @@ func (r *rebuilder) listTiered(ctx context.Context, src *rebuild.Source) {
 	r.tieredListings = listings
 }
 
+// findMissingBundles looks for the bundles of a log with direct topics, so that printTiered can warn of missing ones.
+func (r *rebuilder) findMissingBundles(ctx context.Context, src *rebuild.Source) {
+	if len(src.DirectTopics()) == 0 || r.bucket == "" {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, listTimeout)
+	defer cancel()
+	configured, err := location.Open(ctx, r.bucket, defaultFileMode)
+	if err == nil {
+		all := repository.WithFallbacks(tieredBuckets(ctx, src, []bucket.Bucket{configured})...)
+		r.missingBundles, err = src.MissingBundles(ctx, all)
+	}
+	if err != nil {
+		r.warn(fmt.Sprintf("cannot tell whether the bucket still has the records of the direct topics: %v", err))
+	}
+}
+
 // listTieredBuckets lists the tiered objects in each part of the named bucket that the cluster of src uses.
 func listTieredBuckets(ctx context.Context, src *rebuild.Source, name string) ([]repository.TieredSizes, error) {
 	ctx, cancel := context.WithTimeout(ctx, listTimeout)
@@ -102,8 +132,8 @@ func listTieredBuckets(ctx context.Context, src *rebuild.Source, name string) ([
 // cluster's bucket, and how long to keep that bucket.
 func (r *rebuilder) printTieredNextSteps(dir string) {
 	old := cmp.Or(bucketURL(r.bucket), "<old prefix>")
-	fmt.Fprintf(r.out, "The tiered records were not read. To check them, run: zue-server verify %s --bucket %s\n",
-		dir, old)
+	fmt.Fprintf(r.out,
+		"The records in the bucket were not read. To check them, run: zue-server verify %s --bucket %s\n", dir, old)
 	// With "--accept-loss tiered", the operator has accepted that the new log may not list all tiered objects.
 	if slices.Contains(r.result.AcceptedLoss, lossOfTiered) {
 		fmt.Fprintln(r.out,

@@ -50,7 +50,7 @@ func TestRebuildWithTieredRecords(t *testing.T) {
 
 	require.NoError(t, os.RemoveAll(filepath.Join(old, "tier")))
 	for _, source := range []string{old, dir} {
-		require.Regexp(t, `(Warning: offsets \d to \d of default/0: an object is missing: .*\n){3}Warning: the bucket is missing another \d tiered objects`,
+		require.Regexp(t, `(Warning: offsets \d to \d of default/0: an object is missing: .*\n){3}Warning: the bucket is missing another \d objects`,
 			succeeds(t, "restore", source, t.TempDir()))
 	}
 	require.Regexp(t, `"warnings":\["offsets 0 .*"absent":5}`, succeeds(t, "restore", old, t.TempDir(), "--json"))
@@ -83,7 +83,7 @@ func TestVerifyReadsTieredObjects(t *testing.T) {
 	for _, args := range commands {
 		require.Contains(t, fails(t, args...), "offsets 0 to 0 of default/0: an object is missing")
 		require.Contains(t, succeeds(t, append(args, "--former-bucket", intact)...),
-			"The former bucket is still needed for 1 tiered object")
+			"The former bucket is still needed for 1 object")
 	}
 	require.Contains(t, fails(t, "verify", archive), "--bucket")
 	require.Contains(t, succeeds(t, "verify", intact, "--json"), `"tiered":{"objects":2,`)

@@ -131,21 +131,22 @@ func (r *rebuilder) verify(ctx context.Context, v *rebuild.Verifier, path string
 	r.report = map[string][]string{"problems": problems}
 	if r.result.Tiered != nil && len(v.FormerBuckets) == 0 {
 		fmt.Fprintln(r.out,
-			"If the cluster still copies tiered objects from a former bucket, name that bucket with --former-bucket.")
+			"If the cluster still copies objects from a former bucket, name that bucket with --former-bucket.")
 	}
 	return fmt.Errorf("%s has %s: %w", path, units.Count(len(problems), "problem"), errProblems)
 }
 
 // verifyFiles verifies an archive or a data directory.
 func (r *rebuilder) verifyFiles(ctx context.Context, v *rebuild.Verifier, path string) (*rebuild.Verdict, error) {
-	src, err := r.openSource(ctx, path, rebuild.Options{})
+	src, err := r.openSource(ctx, path, rebuild.Options{ListBundles: true})
 	if err != nil {
 		return nil, err
 	}
 	defer src.Close() // only read, so the error does not matter
 	// Records in tiered storage are checked too. Without --bucket, use the bucket that the data directory names.
 	objects, bytes, _ := src.Objects()
-	if objects > 0 && v.Bucket == nil && r.bucket != "" {
+	usesBucket := objects > 0 || len(src.DirectTopics()) > 0
+	if usesBucket && v.Bucket == nil && r.bucket != "" {
 		if v.Bucket, err = location.Open(ctx, r.bucket, defaultFileMode); err != nil {
 			return nil, err
 		}
@@ -190,10 +191,10 @@ func (r *rebuilder) reportVerified(path string, verdict *rebuild.Verdict) error 
 	}
 	if c.InFormer > 0 && len(src.Promotions()) > 0 {
 		fmt.Fprintf(r.out, "The backups of the earlier clusters are still needed for %s. Do not delete them.\n",
-			units.Count(c.InFormer, "tiered object"))
+			units.Count(c.InFormer, "object"))
 	} else if c.InFormer > 0 {
 		fmt.Fprintf(r.out, "The former bucket is still needed for %s. Do not delete it.\n",
-			units.Count(c.InFormer, "tiered object"))
+			units.Count(c.InFormer, "object"))
 	}
 	fmt.Fprintf(r.out, "%s is complete and undamaged. It has %s.\n\n", path, units.Size(c.Bytes))
 	table := tabwriter.NewWriter(r.out, 0, 0, 2, ' ', 0)

@@ -48,7 +48,7 @@ func readLostObject(s *scene) func() {
 	s.loseTiered()
 	_, err := s.get(s.nodes[0], "/v1/topics/default/records?from=start")
 	require.ErrorContains(s.t, err, "503")
-	s.awaitOutput("doctor", "its last read of tiered records has failed")
+	s.awaitOutput("doctor", "its last read of records in the bucket has failed")
 	return nil
 }
 

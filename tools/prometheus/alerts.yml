@@ -103,9 +103,9 @@ groups:
         labels: {severity: critical}
         annotations: {summary: "{{ $labels.instance }} cannot read tiered records"}
       - alert: ZueTierMissing
-        expr: max(zue_tier_missing_objects) > 0
+        expr: max(zue_tier_missing_objects) > 0 or max(zue_direct_damaged) > 0
         labels: {severity: critical}
-        annotations: {summary: "tiered objects are missing from the bucket ({{ $value }}), so their records are unreadable"}
+        annotations: {summary: "tiered objects or bundles are missing from the bucket ({{ $value }}), so their records are unreadable"}
       - alert: ZueSlowAppends
         expr: histogram_quantile(0.99, sum by (instance, le) (rate(zue_append_duration_seconds_bucket[5m]))) > 0.5
         for: 10m

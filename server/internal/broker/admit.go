@@ -97,6 +97,8 @@ func (c *Caller) checkBatch(a *Append, b *Batch, maxInvalid int) error {
 		policy = importPolicy
 	case policy.Importing:
 		return errImporting
+	case a.stubs != nil:
+		return nil
 	}
 	if err := c.checkBatchBody(a, b, &policy, maxInvalid); err != nil {
 		return err
@@ -199,6 +201,8 @@ var errNoKey = errcode.New(errcode.NoKey, "append record: %w", batch.ErrNoKey)
 type refusals struct {
 	count    atomic.Uint64
 	loggedAt atomic.Int64 // Unix time in seconds
+	// bucketLoggedAt is the same for the failures of the bucket.
+	bucketLoggedAt atomic.Int64
 }
 
 // contentErrorKinds lists the kinds of append errors that are caused by what the producer sent, not by the server.

@@ -61,8 +61,9 @@ type Append struct {
 	Term   uint64
 	Copies int
 
-	transactional bool // transactional batches are allowed: see AppendTransactional
-	charged       bool // [Caller.ChargeAppend] has charged the batches already
+	transactional bool        // transactional batches are allowed: see AppendTransactional
+	charged       bool        // [Caller.ChargeAppend] has charged the batches already
+	stubs         *stubOrigin // nil, unless the batches are stubs, which the node that has uploaded them has validated
 	holds         storageHolds
 	// pending counts the log entries in flight, plus one until all have been submitted. Done is called at zero.
 	pending atomic.Int32
@@ -160,7 +161,16 @@ func (c *Caller) submitAll(a *Append) {
 // the entry is in flight.
 func (c *Caller) submit(a *Append, batches []Batch, size int) {
 	e := c.newEntry(a, size, nil)
-	e.fill(batches, c.sender())
+	if a.stubs == nil {
+		e.fill(batches, c.sender())
+	} else {
+		e.fill(batches, a.stubs.user)
+	}
+	if a.stubs != nil && c.broker.Scheduler.Now().After(a.stubs.deadline) {
+		e.append.Err = errBucketSlow
+		e.batchesDone(&e.append)
+		return
+	}
 	c.broker.Node.AppendShared(&e.append, a.predictNextAppend(), e.onBatches)
 }
 

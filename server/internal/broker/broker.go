@@ -18,6 +18,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"math/rand/v2"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -30,6 +31,7 @@ import (
 	"github.com/zue-log/zue/replication/partition"
 	"github.com/zue-log/zue/replication/scheduler"
 	"github.com/zue-log/zue/server/internal/auth"
+	"github.com/zue-log/zue/server/internal/bundler"
 	"github.com/zue-log/zue/server/internal/cluster"
 	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/limit"
@@ -81,18 +83,28 @@ type Broker struct {
 	audit      *auditLog
 	schemas    *registry.Store
 	parser     *registry.Parser
+	directState
 
 	// damageCount is the number of damaged ranges that the last scrub found in segment files. It is at least 1 if a
 	// read has found damage since.
 	damageCount atomic.Int64
 	backups     atomic.Int64                // number of backups in progress
 	snapshots   sync.Map                    // has the *storage.Snapshot of each backup as a key
-	sentRecords atomic.Uint64               // number of records sent to clients
 	refusals    refusals                    // counts the batches that were refused for their contents
 	imports     atomic.Pointer[importCount] // caches the number of topics that are being imported
 	outages     outages                     // counts the appends that failed through the server's fault
 	deleting    sync.RWMutex                // locked to delete topics; BlockTopicDeletions read-locks it to prevent that
 	tasks       sync.WaitGroup              // the goroutines that scrub the log, report outages and watch backups
+}
+
+// directState is the part of a [Broker] that serves direct topics.
+type directState struct {
+	bundler *bundler.Bundler
+	process uint64 // random, so that the leader can tell when this node has restarted, perhaps with another bucket
+	homes   homesCache
+
+	admissions     sync.WaitGroup // the goroutines of admitUntil
+	admissionSlots chan struct{}  // has a token for each of them
 }
 
 // New returns a broker, and starts its goroutines. The caller must call Wait.
@@ -111,6 +123,11 @@ func New(o Options) *Broker {
 		},
 	}
 	b.partitions = o.Node.Partitions().With(partition.ReadUncommitted)
+	b.process = rand.Uint64()
+	b.admissionSlots = make(chan struct{}, maxAdmissions)
+	b.bundler = bundler.New(bundler.Options{NewID: o.Node.NewBundleID, Upload: o.Node.UploadBundle, Limits: o.Limits})
+	Handle(b, listHomes, (*Caller).listHomes)
+	Handle(b, forwardTrims, (*Caller).trimForwarded)
 	Handle(b, forwardAppend, (*Caller).appendForwarded)
 	Handle(b, newProducerID, (*Caller).createProducerID)
 	Handle(b, describeQuorum, (*Caller).describeQuorum)
@@ -141,7 +158,13 @@ func (b *Broker) Wait() {
 	if b.AuditInterval > 0 {
 		b.flushAuditFinally()
 	}
+	// These come last, because they hang while a directory does.
+	b.bundler.Wait()
+	b.admissions.Wait()
 }
+
+// Bundles returns how many bundles of direct topics this node has uploaded.
+func (b *Broker) Bundles() bundler.Stats { return b.bundler.Stats() }
 
 // Caller is the broker's API for one client during one request. Its methods check the client's permissions and resource
 // limits. They must not be called concurrently.
@@ -380,6 +403,7 @@ var errorMappings = []errorMapping{
 	{partition.ErrBucket, errcode.BucketUnavailable},
 	{storage.ErrBusy, errcode.Overloaded},
 	{storage.ErrOutdated, errcode.Overloaded},
+	{catalog.ErrGeneration, errcode.NotLeader}, // usually the cause, and it makes the client retry
 	{catalog.ErrDrill, errcode.ChangeRefused},
 	{catalog.ErrUnknownProducer, errcode.UnknownProducer},
 	{catalog.ErrFenced, errcode.ProducerFenced},

@@ -219,7 +219,7 @@ func (f *Fetch) Finish() error {
 	for i := range f.Response {
 		records += f.Response[i].recordCount
 	}
-	b.sentRecords.Add(records)
+	b.traffic.sentRecords.Add(records)
 	return nil
 }
 

@@ -125,6 +125,7 @@ func (r *Redirector) eligible(replicas []cluster.ReadReplica) []cluster.ReadRepl
 // node from which the consumer should read them.
 func (f *Fetch) readOrRedirect(r *Redirector) {
 	b := f.caller.broker
+	defer f.sendDirectToRack(r)
 	known := b.Cluster.ReadReplicas()
 	// The list is a little out of date after an election, and must not be used then.
 	if len(known) < 2 || known[0].Node != b.Cluster.Leader() {
@@ -135,7 +136,7 @@ func (f *Fetch) readOrRedirect(r *Redirector) {
 	replicas := r.eligible(known)
 	leaderIsEligible := len(replicas) > 0 && replicas[0].Node == leader
 	leavesLeader := leader == b.Self && !leaderIsEligible && len(replicas) > 0
-	if leavesLeader {
+	if leavesLeader && !b.catalog.Objects().HasDirectTopics() {
 		f.full = true // the response needs only offsets and errors
 	}
 	f.readInRounds()
@@ -160,7 +161,7 @@ func (f *Fetch) sendToRack(followers []cluster.ReadReplica) {
 		followers = followers[:1]
 	}
 	for i := range f.Response {
-		if p := &f.Response[i]; p.Err == nil && !p.Diverged {
+		if p := &f.Response[i]; p.Err == nil && !p.Diverged && !f.caller.IsDirect(p.Ref.number) {
 			f.redirect(p, replicaFor(p, followers))
 		}
 	}
@@ -207,9 +208,10 @@ func (f *Fetch) isReplay() bool {
 	return false
 }
 
-// backlog estimates how many bytes of a partition remain to be read after the response.
+// backlog estimates how many bytes of a partition remain to be read after the response. A direct partition does not
+// count, because it is read from its home.
 func (f *Fetch) backlog(p *Fetched) uint64 {
-	if !hasBacklog(*p) {
+	if !hasBacklog(*p) || f.caller.IsDirect(p.Ref.number) {
 		return 0
 	}
 	bounds, err := f.caller.broker.catalog.View(p.Ref.number)
@@ -230,7 +232,7 @@ func (f *Fetch) sendBack(r *Redirector, leader core.NodeID) {
 	for i := range f.Response {
 		p := &f.Response[i]
 		// After FencedEpoch, the client must learn of the new leader, to which it then moves anyway.
-		if !p.tracksLeader() || errors.Is(p.Err, errcode.FencedEpoch) {
+		if !p.tracksLeader() || errors.Is(p.Err, errcode.FencedEpoch) || f.caller.IsDirect(p.Ref.number) {
 			continue
 		}
 		caughtUp := !hasBacklog(*p) && (p.Bytes == 0 || r.wasAtEnd[p.Ref.number%trackedPartitions])

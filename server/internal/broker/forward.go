@@ -36,7 +36,11 @@ type forwardedResponse struct {
 
 // forward runs an operation on another node, and waits for the result until ctx ends.
 func (c *Caller) forward(ctx context.Context, node core.NodeID, name string, argument, result any) error {
-	request, err := c.encodeRequest(name, argument)
+	header, err := c.newRequest(name)
+	if err != nil {
+		return err
+	}
+	request, err := header.encode(argument)
 	if err != nil {
 		return err
 	}
@@ -53,6 +57,11 @@ func (c *Caller) forward(ctx context.Context, node core.NodeID, name string, arg
 	if err != nil {
 		return err
 	}
+	return decodeResult(encoded, result)
+}
+
+// decodeResult decodes the result of a forwarded operation, or returns its error.
+func decodeResult(encoded []byte, result any) error {
 	var response forwardedResponse
 	if err := decodeResponse(encoded, &response); err != nil {
 		return err
@@ -63,20 +72,25 @@ func (c *Caller) forward(ctx context.Context, node core.NodeID, name string, arg
 	return decodeResponse(response.Result, result)
 }
 
-// encodeRequest encodes an operation for forwarding, together with the client's identity.
-func (c *Caller) encodeRequest(name string, argument any) (encoded []byte, err error) {
+// newRequest returns a request for forwarding an operation, which has the client's identity but no argument yet.
+func (c *Caller) newRequest(name string) (forwardedRequest, error) {
 	request := forwardedRequest{Operation: name, Owner: c.Meter.Owner(), Requester: c.Requester()}
 	isUserOrAnonymous := c.id != nil && (c.id.IsUser() || c.id.Name == "")
 	if errors.Is(c.Err, auth.ErrAuthExpired) { // the other node does not check that again
-		return nil, c.Err
+		return request, c.Err
 	}
 	if isUserOrAnonymous {
 		request.By = new(c.id.Author())
 	} else if err := c.CheckAdministrator(); err != nil {
 		// The server's own work and clients with an admin key are sent without an identity. The other node then allows
 		// everything, so the check must happen here.
-		return nil, err
+		return request, err
 	}
+	return request, nil
+}
+
+// encode encodes the request with an argument.
+func (request forwardedRequest) encode(argument any) (encoded []byte, err error) {
 	// An argument with a binary encoding follows the JSON, after a line feed.
 	if binary, ok := argument.(encoding.BinaryAppender); ok {
 		encoded, err = encode(request)

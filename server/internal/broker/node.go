@@ -13,6 +13,7 @@ import (
 	"github.com/zue-log/zue/server/internal/cluster"
 	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/batch"
 )
 
 // Node is what the broker needs from the local replica of the log. [replication.Node] implements it and documents the
@@ -23,6 +24,11 @@ type Node interface {
 	// next says when the caller will append again.
 	AppendRecords(partition uint32, records []storage.Record, next gather.Next, done gather.Done)
 	AppendShared(a *core.Append, next gather.Next, done func(*core.Append))
+	// NewBundleID and UploadBundle write the batches of direct topics to the bucket, on any node. AdmitBundles decides
+	// on the leader whether their stubs may be appended.
+	NewBundleID(topic uint32) batch.BundleID
+	UploadBundle(ctx context.Context, id batch.BundleID, batches [][]byte) error
+	AdmitBundles(ctx context.Context, process uint64, bundles []batch.BundleID) error
 	// ClaimBucket makes this cluster the writer of the backup bucket. acceptLoss allows missing tiered objects.
 	ClaimBucket(ctx context.Context, acceptLoss bool) error
 	Damage() int              // number of corruptions that are being repaired

@@ -153,7 +153,7 @@ func (c *Caller) retention(topic string) *api.Retention {
 	p, _ := c.broker.policy(t.Partitions[0])
 	return &api.Retention{
 		Delete: p.Delete, Compact: p.Compact, Millis: p.RetentionMillis, Bytes: p.RetentionBytes,
-		Tiered: p.Tiering.Uploads,
+		Tiered: p.Tiering.Uploads, Direct: p.Direct,
 	}
 }
 

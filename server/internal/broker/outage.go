@@ -51,20 +51,22 @@ const (
 	notInSync
 	timedOut
 	overloaded
+	bucketFailed
 	numReasons
 )
 
 // reasons holds the metric label of each outage reason, and advice for the operator. docs/guides/monitoring.md lists
 // them.
 var reasons = [numReasons]struct{ label, remedy string }{
-	diskFull:   {"disk_full", diskFullAdvice},
-	diskStuck:  {"disk_stuck", "check the disk"},
-	logFailed:  {"log_failed", "correct the cause, and restart the server"},
-	ioError:    {"io_error", "check the disk, and look at the server's log"},
-	noLeader:   {"no_leader", "start more nodes, or check the network between them"},
-	notInSync:  {"not_in_sync", "start more nodes, or check their disks and the network"},
-	timedOut:   {"timeout", "check the disks of all nodes, and the network between them"},
-	overloaded: {"overloaded", `look at the limits that "zue-client doctor" names`},
+	diskFull:     {"disk_full", diskFullAdvice},
+	diskStuck:    {"disk_stuck", "check the disk"},
+	logFailed:    {"log_failed", "correct the cause, and restart the server"},
+	ioError:      {"io_error", "check the disk, and look at the server's log"},
+	noLeader:     {"no_leader", "start more nodes, or check the network between them"},
+	notInSync:    {"not_in_sync", "start more nodes, or check their disks and the network"},
+	timedOut:     {"timeout", "check the disks of all nodes, and the network between them"},
+	overloaded:   {"overloaded", `look at the limits that "zue-client doctor" names`},
+	bucketFailed: {"bucket", "check the bucket of the direct topics, the credentials and the network"},
 }
 
 // outages records, for each server-side cause, how many appends have failed and when the cause was last seen.
@@ -97,6 +99,8 @@ func (b *Broker) reasonOf(f *errcode.Error) (r outageReason, ok bool) {
 		return timedOut, true
 	case errcode.Overloaded:
 		return overloaded, true
+	case errcode.BucketUnavailable:
+		return bucketFailed, true
 	}
 	return 0, false
 }

@@ -44,6 +44,8 @@ type Span struct {
 	Committed bool
 	// Bytes limits the batches of one call, except for the first one.
 	Bytes int
+	// KeepsStubs returns the stubs of a direct topic as they are, instead of downloading their batches.
+	KeepsStubs bool
 }
 
 // Batches reads the first batches in a partition's offset range, and passes them to the callback visit. They are valid
@@ -61,6 +63,9 @@ func (c *Caller) Batches(s Span, visit func([]storage.PartitionBatch)) (next uin
 	reader := c.uncommittedReader()
 	if s.Committed {
 		reader = c.committedReader()
+	}
+	if s.KeepsStubs {
+		reader = reader.KeepingStubs()
 	}
 	read := func() error {
 		maxBytes := storage.Limit{Bytes: s.Bytes}
@@ -103,7 +108,7 @@ func (c *Caller) OpenBatch(b *batch.Framed) (batch.Reader, error) {
 }
 
 // CountSent adds to the metric of records sent to clients.
-func (c *Caller) CountSent(records int) { c.broker.sentRecords.Add(uint64(records)) }
+func (c *Caller) CountSent(records int) { c.broker.traffic.sentRecords.Add(uint64(records)) }
 
 // Await is a long poll. It blocks until a record arrives at one of the positions, ctx ends, or timeout has passed. It
 // returns early if other requests need this request's memory. It reports whether the request should continue: it has

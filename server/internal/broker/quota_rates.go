@@ -40,6 +40,7 @@ type traffic struct {
 	users, topics quota.Counters
 	freeState     *limit.Rate   // by user
 	readBytes     atomic.Uint64 // of all clients
+	sentRecords   atomic.Uint64 // number of records sent to clients
 	redirects     atomic.Uint64 // number of times that a consumer's partition was sent to another node
 	writeLoad     loadSampler   // decides which nodes may serve replays
 }

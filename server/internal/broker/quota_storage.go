@@ -266,7 +266,8 @@ func (b *Broker) bytesOnDisk(number uint32, last measurement, exact bool) measur
 	} else if last.at.IsZero() {
 		m.readable = int64(b.Node.Size(number, u))
 	}
-	if !exact {
+	// The numbers above count a stub as its batch, although a direct topic has only the stub on the disk.
+	if _, direct := b.catalog.Objects().DirectTopicOf(number); !exact && !direct {
 		return m
 	}
 	m.at = time.Now()

@@ -32,7 +32,7 @@ func (c *Caller) Record(p PartitionRef, offset uint64) (batch.Record, storage.Le
 		}
 		err = c.ChargeRead(p, RecordFraming+len(rec.Key)+len(rec.Value))
 		if err == nil || c.broker.Limits.Stopping.Err() != nil {
-			c.broker.sentRecords.Add(1)
+			c.broker.traffic.sentRecords.Add(1)
 			return rec, lease, nil
 		}
 		// Another connection has used up the byte rate. Wait again, without holding the record.
@@ -129,7 +129,7 @@ func (c *Caller) runSlowRead(read func() error) error {
 func (c *Caller) search(p *PartitionRef, ms int64) (offset uint64, at int64, err error) {
 	b := c.broker
 	if p.isWholeLog() {
-		offset, err = b.Log.OffsetForTimeReserving(ms, c.Meter.ReserveBatch)
+		offset, err = c.uncommittedReader().OffsetForTimeInLog(ms, c.Meter.ReserveBatch)
 		return offset, NoTime, err
 	}
 	ctx, cancel := context.WithTimeout(b.Limits.Stopping, b.Limits.Timeouts.Search)

@@ -143,7 +143,7 @@ func (r *Reader) visitBackward(start lastRecord, visit Visit) (more bool, err er
 			return false
 		}
 		moveTo(rec.Offset)
-		c.broker.sentRecords.Add(1)
+		c.broker.traffic.sentRecords.Add(1)
 		return visit(ref.topic, int(ref.index), rec)
 	})
 	if more {

@@ -118,6 +118,10 @@ func (c *Caller) Settings(name string) ([]Setting, error) {
 		return nil, c.missingTopic(name)
 	}
 	all := c.DefaultSettings()
+	if t, _ := c.broker.catalog.Lookup(name); len(t.Partitions) > 0 && c.IsDirect(t.Partitions[0]) {
+		s := &all[catalog.RetentionBytes-1] // the server's default does not apply
+		s.Value, s.Default, s.Configured = "-1", "-1", false
+	}
 	for _, v := range own {
 		if v.Setting > catalog.NumSettings { // Kafka does not have it, so only the topics that set it list it
 			all = append(all, Setting{
@@ -159,9 +163,11 @@ func (c *Caller) parseSettings(changes []SettingChange) (values []catalog.Settin
 			copies, _ := strconv.Atoi(v.Value) // it was checked
 			unsupported = cmp.Or(unsupported, c.checkMinInSync(copies))
 		}
-		if v.Setting == catalog.RemoteStorage && v.Value == "true" && !c.broker.Node.HasBucket() {
+		needsBucket := v.Setting == catalog.RemoteStorage && v.Value == "true" ||
+			v.Setting == catalog.Storage && v.Value == "direct"
+		if needsBucket && !c.broker.Node.HasBucket() {
 			return nil, nil, errcode.New(errcode.InvalidSetting,
-				"%s=true: the server has no bucket: start each node with --bucket", setting)
+				"%s=%s: the server has no bucket: start each node with --bucket", setting, v.Value)
 		}
 		values = append(values, v)
 	}

@@ -78,6 +78,10 @@ var settingDocs = map[string]SettingDoc{
 	"message.timestamp.before.max.ms": {Meaning: "How far a timestamp may be before the leader's clock."},
 	"message.timestamp.after.max.ms":  {Meaning: "How far a timestamp may be after the leader's clock."},
 
+	"storage": {
+		Meaning: "local: records are on the disks of all nodes. direct: Kafka's producers write them to the bucket, " +
+			"through any node. It can be set only when the topic is created.",
+	},
 	"remote.storage.enable":   {Meaning: "Records move to the bucket when they have outlived the local retention."},
 	"remote.log.copy.disable": {Meaning: "No further records move to the bucket."},
 	"remote.log.delete.on.disable": {

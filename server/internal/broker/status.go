@@ -205,6 +205,11 @@ func (b *Broker) limitsStatus() (all []api.LimitStatus) {
 			"requests have waited for other slow requests of their user, or were refused: " +
 				"look for a client that floods the server",
 		},
+		{
+			"direct_memory",
+			&reached.Direct,
+			"writes to direct topics have waited for memory: check the speed of the bucket, or raise --max-memory",
+		},
 		{"group_memory", &reached.Members, "members of consumer groups were refused" + raise},
 		{
 			"offset_memory",
@@ -280,7 +285,7 @@ func (b *Broker) Usage(busiestTopics int) Usage {
 	system := b.System()
 	u := Usage{
 		Log:            b.Log.Metrics(),
-		SentRecords:    b.sentRecords.Load(),
+		SentRecords:    b.traffic.sentRecords.Load(),
 		Redirects:      b.traffic.redirects.Load(),
 		RefusedBatches: b.refusals.count.Load(),
 		Backups:        b.backups.Load(),
@@ -308,7 +313,7 @@ type Traffic struct {
 
 // Traffic returns the current counters. Unlike [Broker.Usage], it does not visit all topics.
 func (b *Broker) Traffic() Traffic {
-	return Traffic{b.sentRecords.Load(), b.traffic.readBytes.Load(), b.traffic.users.Busiest(math.MaxInt)}
+	return Traffic{b.traffic.sentRecords.Load(), b.traffic.readBytes.Load(), b.traffic.users.Busiest(math.MaxInt)}
 }
 
 // Check is the result of a health check.

@@ -27,11 +27,15 @@ type Trim struct {
 }
 
 // Trim advances the log start offsets of partitions, and stores the results in trims. It skips those whose Err is
-// already set. It requires the delete permission, and this node must be the leader. The trims are committed together,
-// because 100 separate commits would outlast a client's timeout on a slow disk.
+// already set. It requires the delete permission. This node must be the leader, except for direct topics. The trims are
+// committed together, because 100 separate commits would outlast a client's timeout on a slow disk.
 func (c *Caller) Trim(trims ...*Trim) {
-	var recorded, unrecorded []*Trim
+	var recorded, unrecorded, forwarded []*Trim
 	for _, t := range trims {
+		if direct, _ := c.lookUpDirect(&t.Partition); direct && t.Err == nil && !c.Leads() && !c.Forwarded() {
+			forwarded = append(forwarded, t) // clients take this node for the partition's leader
+			continue
+		}
 		if t.Err == nil {
 			t.Err = c.checkTrim(t)
 		}
@@ -54,6 +58,55 @@ func (c *Caller) Trim(trims ...*Trim) {
 	for part := range slices.Chunk(unrecorded, catalog.MaxStarts) {
 		c.commitTrims(part)
 	}
+	for part := range slices.Chunk(forwarded, maxForwardedStubs) {
+		c.forwardTrims(part)
+	}
+}
+
+// forwardTrims is the internal operation with which the home of direct partitions passes their trims to the leader.
+var forwardTrims = api.Op[[]forwardedTrim, []forwardedTrim]{Name: "trim", OnLeader: true}
+
+// forwardedTrim is a [Trim] between the nodes. In the result, Offset is the new log start offset.
+type forwardedTrim struct {
+	Topic     string         `json:"topic"`
+	Partition int32          `json:"partition"`
+	Offset    uint64         `json:"offset"`
+	Err       *errcode.Error `json:"error,omitempty"`
+}
+
+// forwardTrims asks the leader for trims, and sets their results.
+func (c *Caller) forwardTrims(trims []*Trim) {
+	request := make([]forwardedTrim, len(trims))
+	for i, t := range trims {
+		request[i] = forwardedTrim{Topic: t.Partition.topic, Partition: t.Partition.index, Offset: t.Before}
+	}
+	results, err := Call(c, forwardTrims, request)
+	for i, t := range trims {
+		switch {
+		case err != nil || len(results) != len(trims):
+			t.Err = cmp.Or[error](err, errcode.IO)
+		case results[i].Err != nil:
+			t.Err = results[i].Err
+		default:
+			t.Start = results[i].Offset
+		}
+	}
+}
+
+// trimForwarded serves forwardTrims on the leader.
+func (c *Caller) trimForwarded(request []forwardedTrim) ([]forwardedTrim, error) {
+	trims := make([]*Trim, len(request))
+	for i, in := range request {
+		trims[i] = &Trim{Partition: Named(in.Topic, in.Partition), Before: in.Offset}
+	}
+	c.Trim(trims...)
+	for i, t := range trims {
+		request[i].Offset = t.Start
+		if t.Err != nil {
+			request[i].Err = errcode.Of(t.Err)
+		}
+	}
+	return request, nil
 }
 
 // commitAuditedTrims commits trims after their audit records, and sets their results.

@@ -18,6 +18,8 @@ type Observation struct {
 	// LastHadLeader is the last time at which the node had a working leader: it accepted appends itself, or was
 	// connected to the leader. The time also advances while the node is in no cluster, because it then needs no leader.
 	LastHadLeader time.Time
+	// TermSince is when the node was first observed in its current term.
+	TermSince time.Time
 }
 
 // Observation returns the latest status. It does not wait for the Raft node, so it also works while the node waits for
@@ -38,6 +40,9 @@ func (c *Cluster) setObservation(st *core.Status, links map[core.NodeID]peerLink
 	needsNoLeader := st.Role == core.RoleRemoved || waitsToBeAdded
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	if st.Term != c.last.Term {
+		c.last.TermSince = time.Now()
+	}
 	c.last.Status = *st
 	c.last.At = time.Now()
 	if connectedToLeader || isActiveLeader || needsNoLeader {

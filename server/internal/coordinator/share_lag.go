@@ -93,6 +93,7 @@ func (r *ageReader) isGap(s broker.Span) bool {
 // empty is true only if the whole range was searched.
 func (r *ageReader) firstTimestamp(s broker.Span) (ms int64, empty bool) {
 	ms = broker.NoTime
+	s.KeepsStubs = true // each read from the bucket is slow and costs money
 	var found bool
 	var err error
 	for !found && err == nil && s.From < s.End && r.bytesLeft > 0 {
@@ -111,6 +112,9 @@ func (r *ageReader) firstTimestamp(s broker.Span) (ms int64, empty bool) {
 // broker.NoTime and true, so that the caller stops searching. It does not wait for memory, because metrics matter most
 // during an overload.
 func (r *ageReader) search(b *batch.Framed, minOffset uint64) (ms int64, found bool) {
+	if batch.IsStub(b.Body) {
+		return batch.MaxTimestamp(b.Body), true // the records of a batch are rarely more than a second apart
+	}
 	memory := broker.DecompressedSize(b.Body)
 	cost := len(b.Body) + memory
 	r.bytesLeft -= max(cost-minAgeBytes, 0) // the caller has already subtracted the minimum cost

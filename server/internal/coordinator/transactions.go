@@ -192,9 +192,9 @@ func (c *Coordinator) AddOffsets(
 }
 
 // Append serves a Produce request with a transactional id. It checks that the transactional batches belong to the open
-// transaction, and passes all batches to the broker, where each succeeds or fails independently. The producer id and
-// epoch are taken from the batches, not from r.Producer.
-func (c *Coordinator) Append(caller *broker.Caller, r txn.Request, a *broker.Append) {
+// transaction, and passes all batches to the broker, where each succeeds or fails independently.
+func (c *Coordinator) Append(caller *broker.Caller, t broker.Transaction, a *broker.Append) {
+	r := txn.Request{ID: t.ID, V2: t.V2}
 	forbidden := caller.CheckTransactionalID(api.PermissionWrite, r.ID)
 	// Collect the transactional batches. They must all come from the same producer id and epoch.
 	var batches []*broker.Batch

@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"sync/atomic"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -13,7 +14,6 @@ import (
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/conn"
 	"github.com/zue-log/zue/server/internal/errcode"
-	"github.com/zue-log/zue/server/internal/txn"
 	"github.com/zue-log/zue/storage/batch"
 )
 
@@ -22,6 +22,7 @@ import (
 //
 //   - The response is sent once the batches are durable on a quorum, whatever acks the client asked for.
 //   - With acks=0 there is no response, so an error closes the connection, as in Kafka.
+//   - Any node accepts the batches of direct topics, and closes the connection after a failure that the client retries.
 //   - From version 12 on, a transactional batch needs no AddPartitionsToTxn.
 //   - Versions 0 to 2 are advertised but refused: librdkafka before 2.11.1 compresses only if they are advertised.
 func init() {
@@ -41,8 +42,11 @@ func init() {
 // completed, while the connection continues to read further requests.
 type produceRequest struct {
 	// slot holds the response's position in the connection's queue, so that responses are sent in request order.
-	slot          conn.Slot
-	append        broker.Append
+	slot   conn.Slot
+	append broker.Append
+	// batches has those of append, of which there are as many as ordinary says, and then those for direct topics.
+	batches       []broker.Batch
+	ordinary      int
 	conn          *conn.Conn
 	correlationID int32
 	version       int16
@@ -72,31 +76,68 @@ func produce(s *session, request kmsg.Request) error {
 	if r.Version >= 10 && !s.caller.Leads() {
 		inFlight.cluster = new(s.clusterView())
 	}
+	batches, transactional := parseBatches(r)
+	var transaction *broker.Transaction
+	if transactional {
+		transaction = &broker.Transaction{ID: orEmpty(r.TransactionID), V2: r.Version >= 12} // V2 is KIP-890
+	}
+	inFlight.batches = batches
+	inFlight.ordinary = len(batches) - s.caller.MoveDirectLast(batches)
+	ordinary, direct := batches[:inFlight.ordinary], batches[inFlight.ordinary:]
+
 	appendReq := &inFlight.append
 	// Behave like Kafka: each partition succeeds or fails on its own, and sloppy batch headers are corrected.
 	appendReq.Independent, appendReq.Lenient = true, true
+	appendReq.Batches = ordinary
 	appendReq.Done = inFlight.slot.Complete
 	for i := range r.Topics {
 		appendReq.ResponseBytes += broker.AppendOverhead + len(r.Topics[i].Topic)
 	}
-	batches, transactional := parseBatches(r)
-	appendReq.Batches = batches
 
-	// Reserve the response's position in the connection's queue.
+	// Reserve the response's position in the connection's queue. The records of direct topics have their own budget.
 	heldBytes := len(s.frame) + len(batches)*broker.AppendOverhead + appendReq.ResponseBytes
+	for i := range direct {
+		heldBytes -= len(direct[i].Body)
+	}
 	onlyAppendInFlight := s.Defer(&inFlight.slot, inFlight, heldBytes)
 	// These two hints tell the broker whether to wait for more batches to write together.
 	appendReq.Alone = onlyAppendInFlight
 	appendReq.Last = len(s.unread) == 0 // no further request has arrived
 
 	s.growReadBuffer()
-	if transactional {
-		transaction := txn.Request{ID: orEmpty(r.TransactionID), V2: r.Version >= 12} // V2 is KIP-890
-		s.options.Coordinator.Append(&s.caller, transaction, appendReq)
-	} else {
+	if len(direct) > 0 {
+		appendReq.Done = afterSecondCall(inFlight.slot.Complete)
+		s.appendDirect(transaction, &broker.Append{
+			Batches: direct, Independent: true, Lenient: true, Done: appendReq.Done,
+		})
+	}
+	switch {
+	case len(direct) > 0 && len(ordinary) == 0:
+		appendReq.Done()
+	case transactional:
+		s.options.Coordinator.Append(&s.caller, *transaction, appendReq)
+	default:
 		s.caller.Append(appendReq)
 	}
 	return s.WriteError()
+}
+
+// appendDirect starts the append of a request's batches for direct topics.
+func (s *session) appendDirect(t *broker.Transaction, a *broker.Append) {
+	if s.direct == nil {
+		s.direct = s.caller.NewDirectWriter(s.HangUp)
+	}
+	s.direct.Append(&s.caller, t, a)
+}
+
+// afterSecondCall returns a function that calls done when it is called for the second time, from any goroutine.
+func afterSecondCall(done func()) func() {
+	var calls atomic.Int32
+	return func() {
+		if calls.Add(1) == 2 {
+			done()
+		}
+	}
 }
 
 // parseBatches returns the batch of each partition in a Produce request, and whether any of them is transactional. If
@@ -187,8 +228,8 @@ func (p *produceRequest) AppendTo(out []byte) []byte {
 	}
 	resp := &kmsg.ProduceResponse{Version: p.version, ThrottleMillis: int32(p.throttle.Milliseconds())}
 	positions := map[topicKey]int{}
-	for i := range p.append.Batches {
-		b := &p.append.Batches[i]
+	for i := range p.batches {
+		b := &p.batches[i]
 		key := topicKey{b.To.Topic(), b.To.ID()}
 		at, seen := positions[key]
 		if !seen {
@@ -197,8 +238,9 @@ func (p *produceRequest) AppendTo(out []byte) []byte {
 			resp.Topics = append(resp.Topics, kmsg.ProduceResponseTopic{Topic: key.name, TopicID: key.id})
 		}
 		to := producedPartition(b, p.version)
-		// Tell the client where the leader is (KIP-951).
-		if to.ErrorCode == kerr.NotLeaderForPartition.Code && p.cluster != nil && p.cluster.leader >= 0 {
+		// Tell the client where the leader is (KIP-951), unless it must ask for the home of a direct partition.
+		wrongNode := to.ErrorCode == kerr.NotLeaderForPartition.Code && i < p.ordinary
+		if wrongNode && p.cluster != nil && p.cluster.leader >= 0 {
 			to.CurrentLeader.LeaderID, to.CurrentLeader.LeaderEpoch = p.cluster.leader, p.cluster.epoch
 			n := p.cluster.find(p.cluster.leader)
 			resp.Brokers = []kmsg.ProduceResponseBroker{{NodeID: n.NodeID, Host: n.Host, Port: n.Port, Rack: n.Rack}}
@@ -210,8 +252,8 @@ func (p *produceRequest) AppendTo(out []byte) []byte {
 
 // hangUpIfRefused closes the connection if any batch failed, which is how a producer with acks=0 learns of an error.
 func (p *produceRequest) hangUpIfRefused() {
-	for i := range p.append.Batches {
-		if err := p.append.Batches[i].Err; err != nil {
+	for i := range p.batches {
+		if err := p.batches[i].Err; err != nil {
 			p.conn.Warn("closed the connection of a Kafka client", "err",
 				fmt.Errorf("produce request with acks=0: %w", err))
 			p.conn.HangUp()
@@ -244,6 +286,9 @@ func producedPartition(b *broker.Batch, version int16) kmsg.ProduceResponseTopic
 		if passesKafkaParser {
 			out.LogStartOffset = int64(b.Start)
 		}
+	case errcode.BucketUnavailable:
+		// All producers retry this error. After KAFKA_STORAGE_ERROR, librdkafka 1.4 would drop the batch.
+		out.ErrorCode = kerr.NotEnoughReplicas.Code
 	}
 	if refused, ok := errors.AsType[*batch.RecordsError](b.Err); ok {
 		for _, r := range refused.Records {

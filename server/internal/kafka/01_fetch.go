@@ -379,7 +379,8 @@ func (e *fetchEncoder) divergingEpoch(p *broker.Fetched) []byte {
 
 // currentLeader encodes a partition's tagged field CurrentLeader (KIP-951), or returns nil if it should be omitted.
 func (e *fetchEncoder) currentLeader(p *broker.Fetched) []byte {
-	if e.cluster == nil || !wrongLeader(*p) {
+	// A client would stay with the cluster's leader, instead of asking for the home of a direct partition.
+	if e.cluster == nil || !wrongLeader(*p) || e.caller.IsDirect(p.Ref.Number()) {
 		return nil
 	}
 	b := kbin.AppendInt32(nil, e.cluster.leader)

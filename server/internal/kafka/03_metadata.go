@@ -17,7 +17,8 @@ import (
 
 // Metadata describes the nodes, and some or all topics. Required permission: describe on each topic.
 //
-//   - The cluster's leader is reported as the leader of every partition, and as the controller.
+//   - The cluster's leader is reported as the leader of every partition, and as the controller. Only the
+//     partitions of direct topics are divided among the nodes: see homes.go.
 //   - Missing topics are created if both client and server allow auto-creation and the user has the create permission.
 //     The same response already describes them.
 //   - If librdkafka sends version 13 and names topics, the response also lists the nodes that are down, because its
@@ -61,7 +62,7 @@ func metadata(s *session, r *kmsg.MetadataRequest, resp *kmsg.MetadataResponse) 
 	// Wait briefly until this node has the leader's latest topic changes.
 	s.catchUp()
 	c := &s.caller
-	cluster := s.clusterView()
+	cluster := s.placement()
 	// If this node knows no leader, a rack-aware consumer should move to another node. librdkafka does so only after
 	// the connection has been closed.
 	s.closing = s.redirector.Rack != "" && cluster.leader < 0
@@ -74,11 +75,11 @@ func metadata(s *session, r *kmsg.MetadataRequest, resp *kmsg.MetadataResponse) 
 	wantsAllTopics := r.Topics == nil || (r.Version == 0 && len(r.Topics) == 0)
 	switch {
 	case wantsAllTopics:
-		err = describeAll(c, &cluster, resp)
+		err = describeAll(c, cluster, resp)
 	case hasID: // Kafka ignores the names then
-		err = describeFound(c, &cluster, findByID(c, r.Topics), resp)
+		err = describeFound(c, cluster, findByID(c, r.Topics), resp)
 	default:
-		err = describeFound(c, &cluster, s.findByName(r), resp)
+		err = describeFound(c, cluster, s.findByName(r), resp)
 	}
 	if r.IncludeClusterAuthorizedOperations {
 		resp.AuthorizedOperations = clusterOperations(c)
@@ -109,7 +110,7 @@ func refuseMetadata(r *kmsg.MetadataRequest, resp *kmsg.MetadataResponse) {
 type foundTopic struct {
 	name       *string // nil if a search by id has failed
 	id         broker.TopicID
-	partitions int
+	partitions []uint32 // their numbers
 	err        error
 }
 
@@ -122,7 +123,7 @@ func findByID(c *broker.Caller, topics []kmsg.MetadataRequestTopic) (found []fou
 		}
 		seen[in.TopicID] = true
 		t, err := c.TopicByID(in.TopicID)
-		f := foundTopic{id: in.TopicID, partitions: len(t.Partitions), err: err}
+		f := foundTopic{id: in.TopicID, partitions: t.Partitions, err: err}
 		if err == nil {
 			f.name = &t.Name
 		}
@@ -151,7 +152,7 @@ func (s *session) findByName(r *kmsg.MetadataRequest) (found []foundTopic) {
 		if errors.Is(err, errcode.UnknownTopic) {
 			err = cmp.Or(creationErrs[name], err)
 		}
-		found = append(found, foundTopic{&name, s.caller.TopicID(t), len(t.Partitions), err})
+		found = append(found, foundTopic{&name, s.caller.TopicID(t), t.Partitions, err})
 	}
 	return found
 }
@@ -170,10 +171,10 @@ func lookUpTopic(c *broker.Caller, name string) (broker.Topic, error) {
 }
 
 // describeFound adds the given topics to a Metadata response, after reserving memory for them.
-func describeFound(c *broker.Caller, cluster *clusterView, found []foundTopic, resp *kmsg.MetadataResponse) error {
+func describeFound(c *broker.Caller, cluster *placement, found []foundTopic, resp *kmsg.MetadataResponse) error {
 	size := 0
 	for _, f := range found {
-		size += metadataMemory(orEmpty(f.name), f.partitions)
+		size += metadataMemory(orEmpty(f.name), len(f.partitions))
 	}
 	// Reserve memory for the response, capped at what one request may use.
 	if err := c.Meter.Take(min(size, c.Meter.Remaining())); err != nil {
@@ -186,7 +187,7 @@ func describeFound(c *broker.Caller, cluster *clusterView, found []foundTopic, r
 }
 
 // describeAll adds every topic that the user may describe to a Metadata response.
-func describeAll(c *broker.Caller, cluster *clusterView, resp *kmsg.MetadataResponse) error {
+func describeAll(c *broker.Caller, cluster *placement, resp *kmsg.MetadataResponse) error {
 	// Visiting many topics is slow, so each user may run only a few such requests at once.
 	leave, err := c.Meter.EnterScan()
 	if err != nil {
@@ -208,7 +209,7 @@ func describeAll(c *broker.Caller, cluster *clusterView, resp *kmsg.MetadataResp
 		resp.Topics = append(resp.Topics, cluster.describeTopic(foundTopic{
 			name:       &t.Name,
 			id:         c.TopicID(t),
-			partitions: len(t.Partitions),
+			partitions: t.Partitions,
 		}))
 	}
 	return nil
@@ -219,21 +220,21 @@ func metadataMemory(name string, partitions int) int {
 	return topicMemory + limit.TextFactor*len(name) + partitions*partitionMemory
 }
 
-// describeTopic returns a topic's part of a Metadata response. All partitions have the same leader and replicas.
-func (cluster *clusterView) describeTopic(f foundTopic) kmsg.MetadataResponseTopic {
+// describeTopic returns a topic's part of a Metadata response.
+func (cluster *placement) describeTopic(f foundTopic) kmsg.MetadataResponseTopic {
 	t := kmsg.NewMetadataResponseTopic()
 	t.ErrorCode = errorCode(f.err)
 	t.Topic = f.name
 	t.TopicID = f.id
 	t.IsInternal = wire.ReservedTopic(orEmpty(f.name)) && !errors.Is(f.err, errcode.TopicForbidden)
-	t.Partitions = make([]kmsg.MetadataResponseTopicPartition, f.partitions)
+	t.Partitions = make([]kmsg.MetadataResponseTopicPartition, len(f.partitions))
 	for i := range t.Partitions {
 		p := &t.Partitions[i]
 		p.ErrorCode = errorCode(cluster.leaderErr)
 		p.Partition = int32(i)
-		p.Leader = cluster.leader
+		p.Leader, p.Replicas = cluster.leaderOf(f.partitions[i])
 		p.LeaderEpoch = cluster.epoch
-		p.Replicas, p.ISR, p.OfflineReplicas = cluster.voters, cluster.inSync, cluster.offline
+		p.ISR, p.OfflineReplicas = cluster.inSync, cluster.offline
 	}
 	return t
 }

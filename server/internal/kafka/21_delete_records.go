@@ -11,7 +11,7 @@ import (
 //
 //   - The offset -1 means the partition's end.
 //   - As in Kafka, it fails for a topic whose cleanup.policy is only compact.
-//   - Only the leader serves it.
+//   - Only the leader serves it, but any node forwards the partitions of direct topics.
 func init() {
 	register(requestType{
 		key: kmsg.DeleteRecords, minVersion: 0, maxVersion: 2,
@@ -33,6 +33,9 @@ func deleteRecords(s *session, r *kmsg.DeleteRecordsRequest, resp *kmsg.DeleteRe
 		for _, p := range t.Partitions {
 			asked.add(t.Topic, p.Partition, p)
 		}
+	}
+	if s.caller.HasDirectTopics() && !s.caller.Leads() {
+		s.catchUp() // for the end offsets
 	}
 	var trims []*broker.Trim
 	for _, t := range asked.topics {

@@ -54,7 +54,7 @@ func describeTopicPartitions(
 	// Wait briefly until this node has the leader's latest topic changes.
 	s.catchUp()
 	c := &s.caller
-	cluster := s.clusterView()
+	cluster := s.placement()
 	// Visiting many topics is slow, so each user may run only a few such requests at once.
 	leave, err := c.Meter.EnterScan()
 	if err != nil {
@@ -86,7 +86,7 @@ func describeTopicPartitions(
 		out.TopicID = c.TopicID(t)
 		out.IsInternal = wire.ReservedTopic(name)
 		out.AuthorizedOperations = topicOperations(c, name)
-		out.Partitions = cluster.describePartitions(first, end)
+		out.Partitions = cluster.describePartitions(t.Partitions, first, end)
 		remaining -= end - first
 		resp.Topics = append(resp.Topics, out)
 		if int(end) < len(t.Partitions) {
@@ -125,16 +125,19 @@ func newDescribedTopic(name string, err error) describedTopic {
 	return t
 }
 
-// describePartitions describes the partitions with indexes in [first, end). The topic does not matter, because all
-// partitions have the same leader and replicas.
-func (cluster *clusterView) describePartitions(first, end int32) []kmsg.DescribeTopicPartitionsResponseTopicPartition {
+// describePartitions describes the partitions with indexes in [first, end), given the numbers of all partitions of
+// their topic.
+func (cluster *placement) describePartitions(
+	numbers []uint32, first, end int32,
+) []kmsg.DescribeTopicPartitionsResponseTopicPartition {
 	partitions := make([]kmsg.DescribeTopicPartitionsResponseTopicPartition, end-first)
 	for i := range partitions {
+		leader, replicas := cluster.leaderOf(numbers[first+int32(i)])
 		partitions[i] = kmsg.DescribeTopicPartitionsResponseTopicPartition{
 			Partition:              first + int32(i),
-			LeaderID:               cluster.leader,
+			LeaderID:               leader,
 			LeaderEpoch:            cluster.epoch,
-			Replicas:               cluster.voters,
+			Replicas:               replicas,
 			ISR:                    cluster.inSync,
 			OfflineReplicas:        cluster.offline,
 			EligibleLeaderReplicas: []int32{}, LastKnownELR: []int32{},

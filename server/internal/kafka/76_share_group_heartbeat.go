@@ -4,6 +4,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/zue-log/zue/server/internal/assignor"
+	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/limit"
 	"github.com/zue-log/zue/server/internal/share"
 )
@@ -13,6 +14,7 @@ import (
 //
 //   - Each member gets all partitions of its topics, with its first response.
 //   - Membership does not survive a leader change, so members then join again.
+//   - Direct topics are refused, because a consumer would fetch from their homes, and only the leader has the locks.
 func init() {
 	register(requestType{
 		key: kmsg.ShareGroupHeartbeat, minVersion: 1, maxVersion: 1,
@@ -25,6 +27,12 @@ func init() {
 
 // shareGroupHeartbeat handles ShareGroupHeartbeat (KIP-932). A member is assigned all partitions of its topics.
 func shareGroupHeartbeat(s *session, r *kmsg.ShareGroupHeartbeatRequest, resp *kmsg.ShareGroupHeartbeatResponse) error {
+	for _, name := range r.SubscribedTopicNames {
+		if t, err := s.caller.VisibleTopic(name); err == nil && s.caller.IsDirect(t.Partitions[0]) {
+			resp.ErrorCode, resp.ErrorMessage = codeAndMessage(errDirectShare(name))
+			return nil
+		}
+	}
 	out, err := s.options.Coordinator.ShareHeartbeat(&s.caller, r.GroupID, &share.Heartbeat{
 		Member:     r.MemberID,
 		Epoch:      r.MemberEpoch,
@@ -44,6 +52,12 @@ func shareGroupHeartbeat(s *session, r *kmsg.ShareGroupHeartbeatRequest, resp *k
 		resp.Assignment = new(kmsg.ShareGroupHeartbeatResponseAssignment)
 	}
 	for _, t := range out.Topics {
+		// The topic may have been created after the member has subscribed to it.
+		if found, err := s.caller.TopicByID(t.ID); err == nil && s.caller.IsDirect(found.Partitions[0]) {
+			resp.Assignment = nil
+			resp.ErrorCode, resp.ErrorMessage = codeAndMessage(errDirectShare(found.Name))
+			return nil
+		}
 		indexes, err := s.allPartitions(t)
 		if err != nil {
 			return err
@@ -52,6 +66,11 @@ func shareGroupHeartbeat(s *session, r *kmsg.ShareGroupHeartbeatRequest, resp *k
 			kmsg.ShareGroupHeartbeatResponseAssignmentTopicPartition{TopicID: t.ID, Partitions: indexes})
 	}
 	return nil
+}
+
+func errDirectShare(topic string) error {
+	return errcode.New(errcode.InvalidRequest,
+		"Kafka's share consumers cannot read the direct topic %q: use a consumer group, or a queue over HTTP", topic)
 }
 
 // allPartitions returns the partition indexes of t (0, 1, ...) for use in a response. It returns an error only if

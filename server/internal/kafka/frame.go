@@ -83,7 +83,8 @@ func (s *session) readFrame() error {
 		return err
 	}
 	s.unread = s.unread[4:]
-	if requestBytes > initialFrameBytes && s.Identity.IsUser() && !s.sasl.headerless {
+	mayHaveToWait := s.Identity.IsUser() || s.direct != nil
+	if requestBytes > initialFrameBytes && mayHaveToWait && !s.sasl.headerless {
 		if err := s.prepayProduce(requestBytes); err != nil {
 			return err
 		}
@@ -92,7 +93,7 @@ func (s *session) readFrame() error {
 }
 
 // prepayProduce reads the beginning of a large request. If that is a Produce request, it waits for the client's byte
-// rate, so that the rest stays in the network instead of the server's memory.
+// rate, and for the memory of direct topics, so that the rest stays in the network instead of the server's memory.
 func (s *session) prepayProduce(requestBytes int) error {
 	if err := s.fillFrame(initialFrameBytes); err != nil {
 		return err
@@ -110,7 +111,10 @@ func (s *session) prepayProduce(requestBytes int) error {
 	}
 	s.Meter.NoResponse = binary.BigEndian.Uint16(acks) == 0
 	s.caller = s.options.Access(&s.Identity, s.Meter)
-	return s.caller.PrepayAppend(requestBytes)
+	if err := s.caller.PrepayAppend(requestBytes); err != nil || s.direct == nil {
+		return err
+	}
+	return s.direct.Reserve(&s.caller, requestBytes)
 }
 
 // fillFrame reads until s.frame has the first requestBytes of the request.

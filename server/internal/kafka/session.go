@@ -3,7 +3,8 @@
 // as they are, so records are neither encoded nor decoded here. docs/reference/kafka.md describes what clients can do.
 //
 // Zue keeps all partitions in one replicated log. Clients therefore see one node as the leader of every partition, the
-// controller and the coordinator, and every voting node as a replica of every partition.
+// controller and the coordinator, and every voting node as a replica of every partition. The exception is
+// direct topics, whose partitions are divided among the nodes.
 //
 // A session serves one connection. Before it decodes a request or builds a large response, it reserves memory from the
 // connection's Meter, which enforces the server's memory limits.
@@ -74,15 +75,13 @@ type session struct {
 	correlationID int32
 	clientID      string
 
-	// What earlier requests have shown about the client.
-	librdkafka      bool   // it has named librdkafka, or a binding of it, as its software
-	movableLibrary  bool   // it has named a library whose consumer returns to the leader if a follower fails
-	slowFetcher     bool   // the last prefetched batches expired before it asked for them
-	lastCommitGroup string // further routine commits for this group are not logged
+	clientTraits
 
 	sasl            saslAuth
 	nextRequestSoon bool // the next request probably follows at once, so keep this goroutine and its grown stack
 	closing         bool // the connection ends after the current response
+
+	direct *broker.DirectWriter // nil until the client writes to a direct topic
 
 	// The state of a consumer.
 	longPoll     longPoll          // the Fetch that is waiting for records, if any
@@ -90,6 +89,14 @@ type session struct {
 	prefetched   *broker.Prefetch  // batches read ahead for the next Fetch; may be nil
 	redirector   broker.Redirector // KIP-392
 	share        *shareSession     // KIP-932; may be nil
+}
+
+// clientTraits is what the earlier requests of a connection have shown about its client.
+type clientTraits struct {
+	librdkafka      bool   // it has named librdkafka, or a binding of it, as its software
+	movableLibrary  bool   // it has named a library whose consumer returns to the leader if a follower fails
+	slowFetcher     bool   // the last prefetched batches expired before it asked for them
+	lastCommitGroup string // further routine commits for this group are not logged
 }
 
 // violation wraps an error that cannot be reported in a response, such as a malformed request. As in Kafka, the server
@@ -133,6 +140,7 @@ func (s *session) prepareWait() error {
 		return err
 	}
 	s.dropFrame()
+	s.direct.EndRequest()
 	s.Meter.PrepaidBytes, s.Meter.NoResponse = 0, false
 	if !s.longPoll.pending() {
 		s.Meter.FreeRequest()
@@ -244,6 +252,7 @@ func (s *session) respond(resp kmsg.Response) {
 func (s *session) end(err error) {
 	defer s.Close()
 	s.caller.RefundAppend()
+	s.direct.EndRequest()
 	s.dropPrefetched()
 	s.endShareSession()
 	if s.longPoll.pending() {

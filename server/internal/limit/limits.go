@@ -40,6 +40,7 @@ type Plan struct {
 	Requests     int64 // memory of the requests of all connections
 	Request      int64 // memory of the largest one, which can come on top of the others
 	Appends      int64 // memory of appends in flight
+	Direct       int64 // memory of the batches of direct topics that wait for the bucket
 	Members      int64 // memory of the members of consumer groups
 	Offsets      int64 // memory of the offsets that consumer groups have committed
 	Sessions     int64 // memory of the fetch sessions of Kafka's clients
@@ -62,6 +63,7 @@ type Timeouts struct {
 	Page            time.Duration // for reading records into a page of the HTTP API
 	BackupIdle      time.Duration // between two reads of a snapshot, which keeps the disk space of removed segments
 	StuckWrite      time.Duration // for the disk, before the server counts as not alive
+	Direct          time.Duration // for a write to a direct topic, from its arrival until the leader appends its stubs
 	CutOff          time.Duration // for a leader, before a node stops trusting its users and their permissions
 }
 
@@ -69,6 +71,7 @@ type Timeouts struct {
 type Reached struct {
 	Connections  Counter // number of connections
 	Busy         Counter // a user's concurrent slow requests
+	Direct       Counter // memory for the batches of direct topics
 	Members      Counter // memory for group members
 	Offsets      Counter // memory for committed offsets
 	Partitions   Counter // number of partitions
@@ -91,6 +94,7 @@ type Limits struct {
 	Appends         *Window    // bytes of the appends in flight
 	UserConnections *Quota     // number of connections of each user
 	Sessions        *Quota     // memory of fetch sessions
+	Direct          *Quota     // memory of the batches of direct topics
 	TimeSlices      *Semaphore // a user's busy connections that may wait in Go's run queue at a time
 	Scans           *Semaphore // a user's concurrent slow requests, such as searches
 	Changes         *Semaphore // a user's concurrent changes of topics or users
@@ -122,6 +126,7 @@ func New(p Plan) *Limits {
 			Page:            time.Second,
 			BackupIdle:      time.Minute,
 			StuckWrite:      30 * time.Second,
+			Direct:          10 * time.Second,
 			CutOff:          5 * time.Minute,
 		},
 		Requests:    NewBudget(p.Requests, p.Request),
@@ -135,6 +140,7 @@ func New(p Plan) *Limits {
 	}
 	l.UserConnections = NewQuota(int64(max(p.Connections, 2)), &l.Reached.Connections)
 	l.Sessions = NewQuota(p.Sessions, &l.Reached.Sessions)
+	l.Direct = NewQuota(p.Direct, &l.Reached.Direct)
 	l.Stopping, l.Stop = context.WithCancel(context.Background())
 	l.Aborted, l.Abort = context.WithCancel(context.Background())
 	return l

@@ -268,9 +268,17 @@ func (s *state) collectBucket(out metricSink) {
 		float64(b.Tier.MaxObjects))
 	gauge("zue_tier_objects", "Objects in the bucket that have the records of tiered topics.", float64(b.Tier.Objects))
 	gauge("zue_tier_bytes", "Size of the tiered objects.", float64(b.Tier.Bytes))
-	counter("zue_tier_read_bytes_total", "Bytes of tiered objects that this server has downloaded for readers.",
+	counter("zue_tier_read_bytes_total", "Bytes of tiered objects and bundles that this server has downloaded.",
 		float64(b.Tier.ReadBytes))
-	counter("zue_tier_read_failures_total", "Failed downloads of tiered records.", float64(b.Tier.ReadFailures))
+	counter("zue_tier_read_failures_total", "Failed downloads of tiered objects and bundles.",
+		float64(b.Tier.ReadFailures))
+	counter("zue_direct_bundles_total", "Bundles of direct topics that this server has uploaded.",
+		float64(b.Tier.Direct.Bundles))
+	counter("zue_direct_bytes_total", "Bytes of direct topics that this server has uploaded.",
+		float64(b.Tier.Direct.Bytes))
+	counter("zue_direct_failures_total", "Failed uploads of bundles.", float64(b.Tier.Direct.Failures))
+	gauge("zue_direct_waiting_bytes", "Memory of the batches that are on their way from this server to the bucket.",
+		float64(b.Tier.Direct.WaitingBytes))
 	// Only the uploading node reports the rest, because another node's lag of 0 would look healthy.
 	if !b.Uploading {
 		return
@@ -304,6 +312,13 @@ func (s *state) collectBucket(out metricSink) {
 		float64(b.Tier.ObjectsToCopy))
 	gauge("zue_tier_missing_objects", "Tiered objects that are missing or damaged; only on the leader.",
 		float64(b.Tier.Missing))
+	gauge("zue_direct_failing", "1 if the last attempt to copy or delete bundles has failed; only on the leader.",
+		boolValue(b.Tier.Direct.Problem != ""))
+	gauge("zue_direct_copying_folders",
+		"Folders of bundles that are left to copy from a former bucket; only on the leader.",
+		float64(b.Tier.Direct.FoldersToCopy))
+	gauge("zue_direct_damaged", "1 if a bundle was found to be missing; only on the leader.",
+		boolValue(b.Tier.Direct.Damage != ""))
 	if !b.NewestBaseBackup.IsZero() {
 		gauge("zue_bucket_newest_base_backup_timestamp_seconds",
 			"Unix time of the newest base backup; only on a leader that knows of a base backup.",

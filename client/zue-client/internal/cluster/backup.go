@@ -137,7 +137,14 @@ func (a *app) warnOfTiered(ctx context.Context, c *client.Client) {
 	st, err := c.Status(a.Limit(ctx))
 	if err != nil {
 		a.Warn("cannot tell whether the backup is missing tiered records: %v", err)
-	} else if b := st.Bucket; b != nil && b.Tier.Objects > 0 {
+		return
+	}
+	b := st.Bucket
+	if b != nil && b.Tier.Direct.Topics > 0 {
+		a.Warn("the backup does not include the records of %s, which are only in %s",
+			units.Count(b.Tier.Direct.Topics, "direct topic"), cli.Printable(b.Location))
+	}
+	if b != nil && b.Tier.Objects > 0 {
 		a.Warn("the backup does not include %s of tiered records, which are only in %s",
 			units.Size(b.Tier.Bytes), cli.Printable(b.Location))
 	}

@@ -174,6 +174,21 @@ func addBucket(t *cli.Table, b *api.BucketStatus) {
 		t.Add("the bucket is damaged: %s", cli.Printable(b.Damage))
 	}
 	addTier(t, &b.Tier)
+	addDirect(t, &b.Tier.Direct)
+}
+
+// addDirect adds the state of the direct topics, if there are any.
+func addDirect(t *cli.Table, st *api.DirectStatus) {
+	if st.Topics > 0 {
+		t.Add("direct: %s, whose records are only in the bucket", units.Count(st.Topics, "topic"))
+	}
+	if st.FoldersToCopy > 0 {
+		t.Add("the former bucket is still needed, with %s of direct topics left to copy",
+			units.Count(st.FoldersToCopy, "folder"))
+	}
+	if st.Problem != "" {
+		t.Add("copying or deleting bundles has failed: %s", cli.Printable(st.Problem))
+	}
 }
 
 // addTier adds the state of the tiered topics, if there are any.
@@ -190,7 +205,7 @@ func addTier(t *cli.Table, st *api.TierStatus) {
 		t.Add("tiering has failed: %s", cli.Printable(st.Problem))
 	}
 	if st.ReadProblem != "" {
-		t.Add("the last read of tiered records has failed: %s", cli.Printable(st.ReadProblem))
+		t.Add("the last read of records in the bucket has failed: %s", cli.Printable(st.ReadProblem))
 	}
 }
 

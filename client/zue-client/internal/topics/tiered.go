@@ -77,10 +77,13 @@ func keepsLess(old api.Setting, newValue string) bool {
 	return false
 }
 
-// dropTieringWithoutBucket removes remote.storage.enable from settings, with a warning, if the target cluster has no
-// bucket for tiered storage and would therefore refuse the topic.
+// dropTieringWithoutBucket removes remote.storage.enable and storage from settings, with a warning, if the target
+// cluster has no bucket and would therefore refuse the topic.
 func (a *app) dropTieringWithoutBucket(ctx context.Context, target *client.Client, settings client.Settings) error {
-	if settings["remote.storage.enable"] != "true" {
+	kind := "tiered"
+	if settings["storage"] == "direct" {
+		kind = "direct"
+	} else if settings["remote.storage.enable"] != "true" {
 		return nil
 	}
 	st, err := target.Status(ctx)
@@ -89,7 +92,10 @@ func (a *app) dropTieringWithoutBucket(ctx context.Context, target *client.Clien
 	}
 	if st.Bucket == nil && !st.Restricted { // a restricted status does not say whether there is a bucket
 		delete(settings, "remote.storage.enable")
-		a.Warn("the copy is not tiered, because its server has no bucket: all its records stay on the disks")
+		delete(settings, "storage")
+		a.Warn("the copy is not %s, because its server has no bucket: all its records stay on the disks", kind)
+	} else if kind == "direct" {
+		a.Warn("the copied records go to the disks, not to the bucket: only Kafka's producers write there")
 	}
 	return nil
 }

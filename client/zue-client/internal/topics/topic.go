@@ -46,6 +46,7 @@ const settingsHelp = `  retention.ms           remove records that are older tha
   max.compaction.lag.ms  with compact: erase overwritten records from the disks within this time
   segment.ms             erase removed records from the disks within this time
   max.message.bytes      maximum size of a record batch
+  storage                direct lets Kafka's producers write to the servers' --bucket, through any node
   remote.storage.enable  true turns on tiered storage, which moves older records to the servers' --bucket
   local.retention.ms     with tiered storage: move records that are older than this
   local.retention.bytes  with tiered storage: move a partition's oldest records until this much remains on disk

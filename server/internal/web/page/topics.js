@@ -16,6 +16,7 @@ export function topicBadges({ importing, internal, retention }) {
     importing && [" ", badge("warn", "being imported")],
     internal && [" ", badge("idle", "internal")],
     retention?.tiered && [" ", badge("info", "tiered")],
+    retention?.direct && [" ", badge("info", "direct")],
   ];
 }
 
