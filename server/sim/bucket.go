@@ -141,7 +141,7 @@ func (w *world) newPrefix() {
 		uploaded:    store{},
 		backupModel: backupModel{restorable: map[uint64]uint64{}, baseBackupTimes: map[uint64]time.Time{}},
 	}
-	b.fewestVoters = map[uint64]int{}
+	b.fewestVoters, b.termBegan = map[uint64]int{}, map[uint64]time.Duration{}
 	for _, n := range w.nodes {
 		n.mount = mount{}
 	}
@@ -261,6 +261,7 @@ func restorableEnd(c *repository.Contents) (uint64, error) {
 // particular, a restore must reach the last entry that a leader has reported as backed up.
 func (b *bucketService) checkContents() *repository.Contents {
 	b.checkLiveObjectsKept()
+	b.checkBundlesKept(b.lastCommitted)
 	c := b.listContents(b.objects)
 	// A bucket that the simulator has damaged on purpose need not be restorable.
 	if b.damaged {
@@ -273,7 +274,9 @@ func (b *bucketService) checkContents() *repository.Contents {
 	ranges := c.Ranges()
 	b.checkWindow(ranges)
 	if len(ranges) > 0 {
-		b.checkTieredKept(max(b.windowStart, ranges[0].BaseBackups[0].End.Index))
+		oldest := max(b.windowStart, ranges[0].BaseBackups[0].End.Index)
+		b.checkTieredKept(oldest)
+		b.checkBundlesKept(oldest)
 	}
 	b.checkBackupGap(ranges)
 	return c
@@ -432,7 +435,8 @@ func (w *world) checkIdleBucket() {
 		const failure = "the bucket of an idle cluster has not stopped changing"
 		b.await(failure, func(c *repository.Contents, s upload.Status) bool {
 			atRest := b.now-b.changedAt > b.backupRetention/2 && b.caughtUp(c, s)
-			return atRest && s.Damage == nil && len(c.Problems()) == 0 && b.hasNoGarbage(c) && b.tierAtRest(c, s.Tier)
+			backupAtRest := atRest && s.Damage == nil && len(c.Problems()) == 0 && b.hasNoGarbage(c)
+			return backupAtRest && b.tierAtRest(c, s.Tier) && b.bundlesAtRest(s.Direct)
 		})
 		w.stats.IdleBuckets++
 	}

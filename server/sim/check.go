@@ -10,6 +10,7 @@ import (
 
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/batch"
 )
 
 // model is the simulator's own record of what has been committed and acknowledged. The
@@ -569,6 +570,9 @@ func (w *world) checkEnd() {
 			r := w.records[o]
 			if errors.Is(err, storage.ErrNoRecord) && (n.mayBeRemoved(r) || r.offset < w.localLogStart(r.partition)) {
 				continue
+			}
+			if errors.Is(err, batch.ErrStub) && r.bundle != nil {
+				continue // checkTopics reads it from the bucket
 			}
 			if err != nil {
 				if n.corrupted {

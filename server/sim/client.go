@@ -289,7 +289,7 @@ func (n *node) serveProduce(r *request, next gather.Next, completed func(*core.A
 	a := core.NewAppend(batches, bodies...)
 	a.Independent = r.independent
 	if !r.singleRecords {
-		n.appendShared(&a, next, completed)
+		n.appendProduced(&a, next, completed)
 		return
 	}
 	// Pass plain records instead of an encoded batch, so that the node builds the batch itself.
@@ -349,7 +349,7 @@ func (c *client) checkBatchResult(r *request, i int, a *core.Append) {
 		// An idempotent batch is not definitely rejected, because an earlier attempt may have succeeded.
 		b.op.Rejected = !r.idempotent
 		// The next sequence number is now unknown, so ask for a new producer id.
-		if r.idempotent && errors.Is(err, core.ErrDiskFull) {
+		if r.idempotent && (errors.Is(err, core.ErrDiskFull) || errors.Is(err, catalog.ErrGeneration)) {
 			c.producerID = noProducerID
 		}
 		return

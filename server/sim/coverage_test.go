@@ -66,6 +66,10 @@ func TestBucket(t *testing.T) {
 	requireCoverage(t, "bucket-clones", "Clones", "StrayObjects", "ReclaimedBuckets", "ScrubbedBuckets")
 }
 
+func TestDirectTopics(t *testing.T) {
+	requireCoverage(t, "direct-topics", "Stubs", "RefusedStubs", "Duplicates", "TxnAborts", "Restores", "IdleBuckets")
+}
+
 func TestStandbys(t *testing.T) {
 	requireCoverage(t, "standbys", "KeptLogs", "KeptPromotions", "ResumedPromotions", "Promotions", "AbandonedStandbys")
 	requireCoverage(t, "switches", "Switches", "RefusedStandbys")

@@ -215,6 +215,7 @@ func (w *world) startNewCluster(n *node) {
 func (w *world) replayModel(old *model, entries []storage.Entry, survivor core.NodeID) {
 	w.model = newModel()
 	w.sentAt = old.sentAt
+	w.bundled = old.bundled
 	w.topicsCreated = old.topicsCreated
 	w.deleteRequested = old.deleteRequested
 	w.txnDecisions = old.txnDecisions

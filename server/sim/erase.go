@@ -80,6 +80,10 @@ func (n *node) checkGone(dead map[*record]bool) {
 		err := n.log.ReadBatches(s.EndLogPos.Index, func(index uint64, row batch.Row, body []byte) error {
 			p := n.world.modelOf(row.Partition)
 			records, err := p.decode(body, row.Offset)
+			if batch.IsStub(body) && err == nil {
+				// A stub has no records to erase, and stays until the last one is dead.
+				records = records[len(records)-1:]
+			}
 			for _, r := range records {
 				if dead[p.at(r.offset)] {
 					n.traceNodes()

@@ -122,6 +122,7 @@ type Stats struct {
 	ReclaimedBuckets                      int // successful runs of "cluster claim-bucket"
 
 	// Tiered storage.
+	Stubs, RefusedStubs      int // committed stubs, and writes to direct topics that a bucket or the leader has refused
 	TieredObjects, Downloads int // tiered objects that the log has recorded, and reads from them
 	RefusedReads             int // reads that failed because the bucket was down, or the node's catalog was behind
 	Lookups                  int // offset lookups and reads in tiered partitions

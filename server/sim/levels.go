@@ -32,7 +32,7 @@ func (w *world) drawVersion() version {
 		return w.nodes[0].version
 	}
 	level := drawLevel(w.random("first versions"))
-	if w.plan.standbys > 0 && !w.plan.upgrades {
+	if needsLevel := w.plan.standbys > 0 || w.hasDirectTopics(); needsLevel && !w.plan.upgrades {
 		level = catalog.MaxLevel
 	}
 	return version{maxLevel: level, lowestEver: level, highestEver: level}

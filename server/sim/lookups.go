@@ -19,13 +19,15 @@ type partitionSpan struct {
 	catalog.Usage
 }
 
-// tieredSpans returns the partitions that, according to the node's offsets, have readable records in tiered storage.
+// tieredSpans returns the partitions that, according to the node's offsets, have readable records in the bucket.
 func (n *node) tieredSpans() (spans []partitionSpan) {
 	if !n.modelIsCurrent() || n.fault.powerOff {
 		return nil
 	}
 	for _, p := range n.livePartitions {
-		if u, err := n.core.Catalog().Usage(p.number); err == nil && u.Start < min(u.End, p.tieredEnd) {
+		u, err := n.core.Catalog().Usage(p.number)
+		_, direct := n.core.Catalog().Objects().DirectTopicOf(p.number)
+		if err == nil && u.Start < u.End && (direct || u.Start < p.tieredEnd) {
 			spans = append(spans, partitionSpan{p, u})
 		}
 	}

@@ -35,6 +35,8 @@ type mistakeState struct {
 	claimPending bool
 	// fewestVoters has the least number of voters that the leader of each term has had while it tiered records.
 	fewestVoters map[uint64]int
+	// termBegan has the time at which the first entry of each term was committed.
+	termBegan map[uint64]time.Duration
 }
 
 // mount simulates a bucket on a network file system. While it is unmounted, the node sees a local directory instead.

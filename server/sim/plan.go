@@ -56,6 +56,7 @@ type workloads struct {
 	imports      bool
 	backup       bool // continuous backup to a bucket
 	tiering      bool // has no effect without backup
+	direct       bool // direct topics; has no effect without tiering
 	upgrades     bool // the nodes get other versions, and the operator raises the format level
 }
 
@@ -206,6 +207,7 @@ func (w *world) drawWorkloads() workloads {
 		tiering:      r.IntN(4) > 0,
 		imports:      r.IntN(4) == 0,
 		upgrades:     r.IntN(2) == 0,
+		direct:       r.IntN(3) > 0,
 	}
 }
 

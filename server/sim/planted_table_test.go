@@ -149,6 +149,25 @@ var plantedBugs = []plantedBug{
 	{name: "aborted batches tiered", profile: "bucket-restore", violation: "gets .* aborted"},
 	{name: "retention ignores objects", profile: "bucket-restore", violation: "has expired after"},
 
+	// Direct topics.
+	{name: "bundle not looked for", profile: "direct-mounts", violation: "has never reached the bucket"},
+	{name: "only the leader has the bundles", profile: "direct-mounts", violation: "can have seen the bucket"},
+	{
+		name:      "stub appended twice",
+		profile:   "direct-topics",
+		violation: `is at offset \d+ and at offset|malformed entry`,
+	},
+	{name: "missing bundle skipped", profile: "direct-topics", violation: "a reader is missing"},
+	{name: "trimmed stub dropped", profile: "direct-topics", violation: `is missing|skips`},
+	{name: "old generation accepted", profile: "direct-topics", violation: "too old for generation"},
+	{
+		name:      "floor at the first stub",
+		test:      "replication/upload.TestFloorKeepsLateBundle",
+		violation: "a live bundle was deleted",
+	},
+	{name: "restores need no bundles", profile: "direct-topics", violation: "is missing the bundle"},
+	{name: "inherited bundles not copied", profile: "direct-topics", violation: "has not stopped changing"},
+
 	// An operator's mistakes with the bucket: see docs/internals/claims.md.
 	{name: "only the leader sees the bucket", profile: "bucket-mounts", violation: "voters can have seen it"},
 	{

@@ -172,6 +172,16 @@ var profiles = map[string]func(*plan){
 		p.bucket.removeFaults()
 		p.bucket.mistakePlan = mistakePlan{otherBuckets: 8 * time.Second, unmounts: 12 * time.Second}
 	},
+	// Producers write to direct topics while the leader changes, and requests to the bucket fail.
+	"direct-topics": func(p *plan) {
+		p.focusOnDirectTopics(faults{transfers: 10 * time.Second, loss: 30, disasterAt: p.disasterAt})
+		p.bucket.errorOneIn, p.bucket.outages = 50, p.kills
+	},
+	// The nodes that upload bundles, and those that must confirm the bucket, see other directories.
+	"direct-mounts": func(p *plan) {
+		p.focusOnDirectTopics(faults{transfers: 3 * time.Second})
+		p.bucket.mistakePlan = mistakePlan{otherBuckets: 3 * time.Second}
+	},
 	// Copies of a single server's disk start with its prefix, which also gets objects that no log knows.
 	"bucket-clones": func(p *plan) {
 		p.focus(1, workloads{backup: true, tiering: true}, faults{kills: 10 * time.Second})
@@ -191,6 +201,14 @@ func (p *plan) focus(nodes int, w workloads, f faults) {
 	p.workloads, p.faults = w, f
 	p.slowness = slowness{}
 	p.bucket.mistakePlan = mistakePlan{}
+}
+
+// focusOnDirectTopics configures a run in which three nodes with the newest version serve many writes to direct topics.
+func (p *plan) focusOnDirectTopics(f faults) {
+	p.focus(3, workloads{backup: true, tiering: true, direct: true, transactions: p.transactions}, f)
+	p.bucket.removeFaults()
+	p.clients = 6
+	p.maxCleaningDelay = minCleaningDelay
 }
 
 // loseChanges configures a run in which the group coordinator often loses uncommitted state. Leadership moves about

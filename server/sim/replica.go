@@ -111,7 +111,7 @@ func (b brokerNode) AppendShared(a *core.Append, next gather.Next, done func(*co
 		t := b.n.tasks.running
 		t.sleep(rng.between(0, 200*time.Millisecond) + t.schedulingDelay())
 	}
-	b.n.appendShared(a, next, done)
+	b.n.appendProduced(a, next, done)
 }
 
 // AppendRecordsAt appends records in which the coordinator stores a change of its state, provided that the node is

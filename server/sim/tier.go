@@ -28,8 +28,9 @@ type tierPlan struct{ objectBytes, blockBytes, cacheBytes int }
 // hasTiering reports whether the run uses tiered storage.
 func (w *world) hasTiering() bool { return w.bucket != nil && w.bucket.objectBytes > 0 }
 
-// isTiered reports whether key names an object of tiered storage, rather than of the backup.
-func isTiered(key string) bool { return strings.HasPrefix(key, "tier/") }
+// isTiered reports whether key names a tiered object or a bundle, which has the only copy of its records, rather than
+// an object of the backup.
+func isTiered(key string) bool { return strings.HasPrefix(key, "tier/") || isBundle(key) }
 
 // startTiering draws the sizes for tiered storage, and schedules changes of the topics' tiering settings and checks of
 // reads.
@@ -41,6 +42,9 @@ func (b *bucketService) startTiering() {
 		cacheBytes:  pick(rng, 1, 10_000, 100_000),
 	}
 	b.every("tiering", 1500*time.Millisecond, b.alterTiering)
+	if b.hasDirectTopics() {
+		b.every("direct topics", time.Second, b.createDirectTopic)
+	}
 	b.everyRandomNode("lookups", 200*time.Millisecond, func(n *node, _ *stream) {
 		n.checkObjects()
 		n.checkLookups()

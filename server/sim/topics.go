@@ -26,9 +26,10 @@ type record struct {
 	tombstone bool
 	control   bool
 	imported  bool
-	hole      bool         // an offset of an imported batch that has no record
-	index     uint64       // of its entry
-	txn       *transaction // nil if it is not transactional
+	hole      bool            // an offset of an imported batch that has no record
+	index     uint64          // of its entry
+	bundle    *batch.BundleID // nil unless the log has a stub for its batch
+	txn       *transaction    // nil if it is not transactional
 
 	globalOffset, term uint64 // its offset in the whole log, and the Raft term of its entry
 	timestamp          int64  // its timestamp
@@ -54,6 +55,8 @@ type partition struct {
 	offsets     map[string]uint64    // offset of each record, by name
 	latestByKey map[string]uint64    // offset of the last record of each key, without open and aborted transactions
 	operations  []*history.Operation // the clients' calls and their results, for the linearizability check
+
+	bundled bundledBatches // shared by all partitions
 
 	removalReasons
 
@@ -122,12 +125,16 @@ type topics struct {
 	topicsCreated   int              // number of topics that clients have tried to create
 	deleteRequested map[string]bool  // topics that a client has asked to delete
 	snapshots       []topicsSnapshot // a snapshot after each metadata entry, to check restores; only with a bucket
+	bundled         bundledBatches
 	recordedObjects []recordedObject // the tiered objects that committed entries have registered
 }
 
 // newTopics returns the simulator's model of a new cluster's topics, with a partition limit that no run reaches.
 func newTopics() topics {
-	return topics{catalog: catalog.New(200_000, catalog.DefaultPolicy), deleteRequested: map[string]bool{}}
+	return topics{
+		catalog: catalog.New(200_000, catalog.DefaultPolicy), deleteRequested: map[string]bool{},
+		bundled: bundledBatches{},
+	}
 }
 
 // modelOf returns the model of the partition with the given cluster-wide number, and creates it if necessary.
@@ -135,6 +142,7 @@ func (t *topics) modelOf(number uint32) *partition {
 	for len(t.partitions) <= int(number) {
 		t.partitions = append(t.partitions, &partition{
 			number:         uint32(len(t.partitions)),
+			bundled:        t.bundled,
 			offsets:        map[string]uint64{},
 			latestByKey:    map[string]uint64{},
 			removalReasons: removalReasons{deleteRetention: math.MaxInt64},
@@ -160,6 +168,9 @@ func (w *world) addEntry(e *storage.Entry) error {
 		return err
 	}
 	w.catalog.Commit(e.Index)
+	if b := w.bucket; b != nil && b.termBegan[e.Term] == 0 {
+		b.termBegan[e.Term] = w.now
+	}
 	if e.Kind != storage.KindControl {
 		return w.addRecords(e)
 	}
@@ -199,6 +210,7 @@ func (w *world) addRecords(e *storage.Entry) error {
 	global := e.Offset
 	for row, body := range e.Batches() {
 		p := w.modelOf(row.Partition)
+		bundle := w.checkStub(e, body)
 		records, err := p.decode(body, row.Offset)
 		if err != nil {
 			return err
@@ -215,6 +227,7 @@ func (w *world) addRecords(e *storage.Entry) error {
 			}
 			r.index = e.Index
 			r.term = e.Term
+			r.bundle = bundle
 			r.globalOffset = global
 			r.control = batch.Control(body)
 			p.records = append(p.records, r)
@@ -270,7 +283,7 @@ func (w *world) addBatch(records []*record, body []byte) error {
 
 // decode returns the records of a batch that begins at this offset of the partition.
 func (p *partition) decode(body []byte, offset uint64) (records []*record, err error) {
-	r, err := batch.Open(body, offset, storage.MaxDecompressedBytes)
+	r, err := batch.Open(p.bundled.resolve(body), offset, storage.MaxDecompressedBytes)
 	for more := err == nil; more; {
 		var rec storage.Record
 		if more, err = r.Next(&rec); more {
@@ -294,6 +307,11 @@ func (c *client) somePartition() *partition {
 		return c.modelOf(0)
 	}
 	from := c.livePartitions
+	if c.hasDirectTopics() && c.rng.IntN(2) == 0 {
+		if direct := c.world.catalog.Reader().Objects().DirectTopics().Topics; len(direct) > 0 {
+			return c.modelOf(pick(c.rng, pick(c.rng, direct...).Partitions...))
+		}
+	}
 	if c.rng.IntN(50) == 0 {
 		from = c.partitions
 	}
@@ -526,11 +544,11 @@ func (n *node) reader() readpath.Reader {
 func (n *node) readPartition(
 	p *partition, u catalog.Usage, offset uint64, maxBytes int,
 ) (found []*record, next uint64, err error) {
-	batches, lease, err := n.reader().Batches(nil, p.number, offset, u.End, storage.Limit{Bytes: maxBytes})
-	if err != nil || len(batches) == 0 {
-		return nil, u.End, err
-	}
+	batches, next, lease, err := n.reader().Visible(nil, p.number, offset, u.End, storage.Limit{Bytes: maxBytes})
 	defer lease.Release()
+	if err != nil || len(batches) == 0 {
+		return nil, next, err
+	}
 	return p.decodeFrom(batches, offset)
 }
 
