@@ -40,6 +40,22 @@ func TestLeaderKilled(t *testing.T) {
 			require.NoError(t, d.client.createTopic(oneCall(t), c.servers, d.name), d.name)
 		}
 	}
+	killLeader := func(begun func()) {
+		leader := c.leader()
+		begun()
+		c.nodes[leader].Kill()
+		t.Logf("killed node %d", leader+1)
+		c.leader()
+		c.nodes[leader].Start()
+	}
+	produceDuringFaults(t, c, clients, [kills]outage{killLeader, killLeader})
+}
+
+// outage causes a fault, and ends it again. It calls begun to let the producers continue.
+type outage func(begun func())
+
+// produceDuringFaults lets each client produce to and consume from the topic with its name, and checks the records.
+func produceDuringFaults(t *testing.T, c *cluster, clients []tested, faults [kills]outage) {
 	ctx, cancel := context.WithTimeout(t.Context(), timeout)
 	defer cancel()
 	var topics []string
@@ -78,12 +94,7 @@ func TestLeaderKilled(t *testing.T) {
 			})
 			return err
 		})
-		leader := c.leader()
-		close(killing[i])
-		c.nodes[leader].Kill()
-		t.Logf("killed node %d", leader+1)
-		c.leader()
-		c.nodes[leader].Start()
+		faults[i](func() { close(killing[i]) })
 	}
 	for _, f := range running {
 		t.Run(f.name, func(t *testing.T) {

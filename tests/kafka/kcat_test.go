@@ -15,7 +15,10 @@ import (
 )
 
 // kcat is the program of that name, with Debian's librdkafka.
-type kcat struct{}
+type kcat struct {
+	// patient keeps the producer from exiting when it has lost its connections to all nodes.
+	patient bool
+}
 
 func (kcat) version(t *testing.T) string {
 	return printedVersion(t, exec.Command("kcat", "-V"), `librdkafka [\d.]+`)
@@ -39,13 +42,16 @@ func (kcat) createTopic(ctx context.Context, servers []string, topic string) err
 	return nil
 }
 
-func (kcat) produce(ctx context.Context, servers []string, topic, codec string, records <-chan record) error {
+func (k kcat) produce(ctx context.Context, servers []string, topic, codec string, records <-chan record) error {
 	first, ok := <-records
 	if !ok {
 		return nil
 	}
 	args := []string{
 		"-P", "-t", topic, "-z", codec, "-Z", "-K", afterKey, "-D", afterValue, "-X", "enable.idempotence=true",
+	}
+	if k.patient {
+		args = append(args, "-E")
 	}
 	for _, h := range first.Headers {
 		args = append(args, "-H", h.Key+"="+string(h.Value))

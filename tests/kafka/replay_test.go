@@ -188,16 +188,17 @@ func (c *replayCluster) startReplays(t *testing.T, clients []tested, extra int) 
 	}
 }
 
-var redirectsMetric = regexp.MustCompile(`(?m)^zue_fetch_redirects_total (\d+)$`)
-
 // redirects returns how often a node has redirected a consumer.
-func (c *replayCluster) redirects(node int) int {
+func (c *replayCluster) redirects(node int) int { return c.metric(node, "zue_fetch_redirects_total") }
+
+// metric returns a small counter of a node.
+func (c *cluster) metric(node int, name string) int {
 	response, err := http.Get("http://" + c.servers[node] + "/metrics")
 	require.NoError(c.t, err)
 	defer response.Body.Close()
 	text, err := io.ReadAll(response.Body)
 	require.NoError(c.t, err)
-	n, err := strconv.Atoi(string(redirectsMetric.FindSubmatch(text)[1]))
+	n, err := strconv.Atoi(string(regexp.MustCompile(`(?m)^` + name + ` (\d+)$`).FindSubmatch(text)[1]))
 	require.NoError(c.t, err)
 	return n
 }

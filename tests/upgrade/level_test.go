@@ -34,7 +34,11 @@ func (u *upgradeTest) raiseLevel(oldLevel uint8) {
 	require.LessOrEqual(u.t, status.FormatLevel, oldLevel, "the level has risen by itself")
 	require.Greater(u.t, level, oldLevel, "the build tag nextlevel must add a level above those of all releases")
 
+	if status.FormatLevel < directLevel {
+		u.requireRefusedDirectTopic()
+	}
 	u.raiseLevelTo(level)
+	u.useDirectTopic()
 	refusal := fmt.Sprint("format level ", level)
 	u.inject("downgrade after raising the level", u.randomNode(), func(n *node) { u.tryDowngrade(n, refusal) })
 

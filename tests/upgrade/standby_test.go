@@ -39,10 +39,12 @@ func TestStandbyAfterUpgrade(t *testing.T) {
 	out, err := u.addStandby(standby)
 	require.NoError(t, err)
 	require.Contains(t, out, "node 4 is a standby")
+	u.raiseLevelTo(directLevel)
+	u.useDirectTopic() // the standby, and the cluster that it becomes, must be able to read it
 	u.awaitProgress()
 	u.whilePaused(func() {
 		u.awaitStatus(standby, "a standby that could be promoted", func(s api.Status) bool {
-			return s.Role == api.RoleStandby && s.FormatLevel == standbyLevel && s.Standby != nil && s.Standby.Complete
+			return s.Role == api.RoleStandby && s.FormatLevel == directLevel && s.Standby != nil && s.Standby.Complete
 		})
 		withStandby := *c
 		withStandby.nodes = append(slices.Clone(c.nodes), standby)

@@ -15,6 +15,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"sync/atomic"
 	"testing"
@@ -72,16 +73,8 @@ func Start(t testing.TB, dir string, wrapper ...string) *Server {
 	users := filepath.Join(dir, "users.json")
 	const format = `{"identities": [{"name": "zue", "credentials": [{"accessKey": %q, "secretKey": %q}], "actions": ["Admin"]}]}`
 	require.NoError(t, os.WriteFile(users, fmt.Appendf(nil, format, AccessKey, SecretKey), 0o600))
-	args := append(wrapper, "weed", "server", "-dir="+dir, "-ip=127.0.0.1", "-ip.bind=127.0.0.1",
-		"-s3", "-s3.config="+users, "-s3.port.iceberg=0",
-		"-volume.max=100", "-master.volumeSizeLimitMB=1024", "-master.raftHashicorp", "-master.electionTimeout=500ms",
-		"-filer.localSocket=filer.sock", "-s3.localSocket=s3.sock")
 	ports := harness.FreePorts(t, 8)
-	for i, part := range []string{"s3", "filer", "volume", "master"} {
-		args = append(args,
-			fmt.Sprintf("-%s.port=%d", part, ports[2*i]),
-			fmt.Sprintf("-%s.port.grpc=%d", part, ports[2*i+1]))
-	}
+	args := slices.Concat(wrapper, CommandLine(dir, ports), []string{"-s3.config=" + users})
 	t.Cleanup(func() { removeSockets(ports) })
 	cmd := exec.Command(args[0], args[1:]...)
 	cmd.Dir = dir
@@ -104,6 +97,21 @@ func Start(t testing.TB, dir string, wrapper ...string) *Server {
 	}
 	harness.Eventually(t, "SeaweedFS", s.warmUp)
 	return s
+}
+
+// CommandLine returns the command that runs SeaweedFS in dir, on eight ports of 127.0.0.1. The first port serves S3.
+func CommandLine(dir string, ports []int) []string {
+	args := []string{
+		"weed", "server", "-dir=" + dir, "-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-s3", "-s3.port.iceberg=0",
+		"-volume.max=100", "-master.volumeSizeLimitMB=1024", "-master.raftHashicorp", "-master.electionTimeout=500ms",
+		"-filer.localSocket=filer.sock", "-s3.localSocket=s3.sock",
+	}
+	for i, part := range []string{"s3", "filer", "volume", "master"} {
+		args = append(args,
+			fmt.Sprintf("-%s.port=%d", part, ports[2*i]),
+			fmt.Sprintf("-%s.port.grpc=%d", part, ports[2*i+1]))
+	}
+	return args
 }
 
 // removeSockets removes the Unix sockets that SeaweedFS creates in /tmp for its ports. No flag puts them elsewhere.

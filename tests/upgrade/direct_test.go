@@ -1,0 +1,57 @@
+//go:build upgrade
+
+package upgrade
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/zue-log/zue/client"
+)
+
+// directLevel is the format level that direct topics need.
+const directLevel = 3
+
+var directSettings = client.Settings{"storage": "direct"}
+
+// requireRefusedDirectTopic checks that the cluster, whose level is too low, cannot get a direct topic.
+func (u *upgradeTest) requireRefusedDirectTopic() {
+	err := u.admin.CreateTopicsWith(u.t.Context(), 1, directSettings, "direct")
+	require.ErrorContains(u.t, err, fmt.Sprint("storage needs level ", directLevel))
+}
+
+// useDirectTopic creates a direct topic, and writes to it through all nodes. From then on, each check reads it too.
+func (u *upgradeTest) useDirectTopic() {
+	const partitions = 3
+	u.createTopic("direct", partitions, directSettings)
+	producer, err := kgo.NewClient(u.kafkaOptions()...)
+	require.NoError(u.t, err)
+	defer producer.Close()
+	var want []string
+	var records []*kgo.Record
+	for i := range 10 * partitions {
+		want = append(want, fmt.Sprintf("direct %02d", i))
+		records = append(records, &kgo.Record{
+			Topic: "direct", Partition: int32(i % partitions), Value: []byte(want[i]),
+		})
+	}
+	require.NoError(u.t, producer.ProduceSync(u.t.Context(), records...).FirstErr())
+	var bundles uint64
+	for _, n := range u.nodes {
+		bundles += u.currentStatus(n).Bucket.Tier.Direct.Bundles
+	}
+	require.NotZero(u.t, bundles)
+	u.addChecker("direct topic", func(found *contents) error {
+		var got []string
+		for _, r := range found.topics["direct"] {
+			got = append(got, r.value)
+		}
+		if slices.Sort(got); !slices.Equal(got, want) {
+			return fmt.Errorf("it has %q", got)
+		}
+		return nil
+	})
+}
