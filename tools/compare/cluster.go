@@ -24,12 +24,13 @@ import (
 // nodeTimeout limits the start and the graceful stop of a node.
 const nodeTimeout = 5 * time.Minute
 
-// cluster is Zue or Kafka, with one node or three.
+// cluster is Zue or Kafka, with any number of nodes.
 type cluster struct {
 	system    system
 	dir       string
 	nodes     []*node
 	network   network       // empty if the nodes listen on 127.0.0.1
+	store     objectStore   // not started unless a workload needs a bucket
 	startTime time.Duration // how long the last start took, until all nodes responded
 	warmUps   []*job        // the warm-up jobs that have run since the last start
 }
@@ -58,8 +59,8 @@ func (c *comparison) startCluster(ctx context.Context, s session) (_ *cluster, e
 		}
 	}()
 	var addresses []string // the second half is for Kafka's controllers
-	if s.limitsLinks() {
-		err = cl.network.create(ctx, s.nodes)
+	if s.needsNetwork() {
+		err = cl.createNetwork(ctx, s)
 		addresses = cl.network.addresses(c.port, c.port+1)
 	} else {
 		addresses, err = loopbackAddresses(c.port, 2*s.nodes)
@@ -75,10 +76,27 @@ func (c *comparison) startCluster(ctx context.Context, s session) (_ *cluster, e
 	if err != nil {
 		return nil, err
 	}
-	for i, m := range cl.network.machines {
+	for i, m := range cl.network.nodes {
 		cl.nodes[i].namespace = m.namespace
 	}
 	return cl, cl.start(ctx)
+}
+
+// createNetwork creates a machine for each node. If the session needs a bucket, it also starts one on a further
+// machine.
+func (cl *cluster) createNetwork(ctx context.Context, s session) error {
+	machines := s.nodes
+	if s.needsBucket() {
+		machines++
+	}
+	if err := cl.network.create(ctx, machines); err != nil {
+		return err
+	}
+	cl.network.nodes = cl.network.machines[:s.nodes]
+	if !s.needsBucket() {
+		return nil
+	}
+	return cl.store.start(ctx, cl.network.machines[s.nodes], cl.dir)
 }
 
 // loopbackAddresses returns n addresses with consecutive ports, after checking that they are free.
@@ -105,6 +123,9 @@ func (cl *cluster) configureZue(server string, addresses []string) error {
 			args = append(args, conf, id)
 		}
 		args = append(args, "--listen", host)
+		if cl.store.endpoint != "" {
+			args = append(args, "--bucket", "s3://compare/zue", "--rack", rackName(i))
+		}
 		if cl.system.invertFsync {
 			args = append(args, "--sync", "never")
 		}
@@ -163,6 +184,7 @@ func (cl *cluster) start(ctx context.Context) error {
 		cmd, exited := command(ctx, n.args...), make(chan struct{})
 		n.log = &harness.Output{}
 		cmd.Stdout, cmd.Stderr = n.log, n.log
+		cmd.Env = append(os.Environ(), cl.store.environment()...)
 		if err := n.namespace.do(cmd.Start); err != nil {
 			return err
 		}
@@ -191,11 +213,7 @@ func (cl *cluster) start(ctx context.Context) error {
 // responds reports whether a node responds to a Metadata request with at least one broker. It sends the request by
 // hand, because a client library's backoff would distort the measured startup time.
 func (n *node) responds() bool {
-	var conn net.Conn
-	err := n.namespace.do(func() (err error) {
-		conn, err = net.DialTimeout("tcp", n.address, time.Second)
-		return err
-	})
+	conn, err := n.namespace.dial(context.Background(), "tcp", n.address)
 	if err != nil {
 		return false
 	}
@@ -252,6 +270,7 @@ func (cl *cluster) close() {
 			<-n.exited
 		}
 	}
+	cl.store.close()
 	cl.network.close()
 	_ = os.RemoveAll(cl.dir)
 }

@@ -26,12 +26,14 @@ type job struct {
 	ColdTopic  string // for "disturb" and "*-beside": the topic that is read while the producers run
 	Partitions int
 	Clients    int
-	Size       int   // bytes in a value; at least 8
-	Rate       int   // records per second
-	Batch      int   // for "fill" and "queue": records per partition in each produce request
-	Take       int   // for "queue": records that a share consumer fetches at a time
-	Bytes      int64 // for "fill" and "queue": bytes to write; -bytes is the default and the maximum
-	Flush      bool  // set flush.messages=1 on the topic, so that Kafka syncs before it responds
+	Size       int    // bytes in a value; at least 8
+	Rate       int    // records per second
+	Batch      int    // for "fill", "queue", "batches" and "racks": records in each batch
+	Take       int    // for "queue": records that a share consumer fetches at a time
+	Bytes      int64  // for "fill" and "queue": bytes to write; -bytes is the default and the maximum
+	Flush      bool   // set flush.messages=1 on the topic, so that Kafka syncs before it responds
+	Direct     bool   // create the topic with storage=direct
+	Bucket     string // the URL of the bucket's proxy, if there is one
 	Duration   time.Duration
 	Brokers    []string
 	Pids       []int // of the brokers

@@ -39,6 +39,8 @@ var kinds = map[string]func(*job){
 
 	"spread":        (*job).spread,
 	"stream-beside": (*job).streamBesideReplay,
+	"batches":       (*job).batches,
+	"racks":         (*job).inRacks,
 	"single-beside": (*job).singleBesideReplay,
 }
 
@@ -60,6 +62,9 @@ func (j *job) createTopic() {
 	defer c.Close()
 	n := len(j.Brokers)
 	settings := map[string]*string{"min.insync.replicas": kadm.StringPtr(strconv.Itoa(n/2 + 1))}
+	if j.Direct {
+		settings["storage"] = kadm.StringPtr("direct")
+	}
 	if j.Flush {
 		settings["flush.messages"] = kadm.StringPtr("1")
 	}

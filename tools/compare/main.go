@@ -66,7 +66,7 @@ func main() {
 
 func parseFlags(args []string) (o options, err error) {
 	flags := flag.NewFlagSet("compare", flag.ExitOnError)
-	nodes := flags.String("nodes", "1,3", "`sizes` of the clusters: 1, 3 or both")
+	nodes := flags.String("nodes", "1,3,9", "`sizes` of the clusters: any of 1, 3 and 9")
 	names := flags.String("systems", "zue,kafka",
 		"`columns` of the table: any of zue, kafka, zue-nosync and kafka-sync")
 	workloads := flags.String("workloads", "",
@@ -85,9 +85,12 @@ func parseFlags(args []string) (o options, err error) {
 	if o.passes < 1 || o.duration < 10*time.Millisecond {
 		return o, fmt.Errorf("-passes %d -duration %v: must be at least 1 and 10ms", o.passes, o.duration)
 	}
-	o.nodes = map[string][]int{"1": {1}, "3": {3}, "1,3": {1, 3}}[*nodes]
-	if o.nodes == nil {
-		return o, fmt.Errorf("-nodes %s: must be 1, 3 or 1,3", *nodes)
+	for text := range strings.SplitSeq(*nodes, ",") {
+		size := map[string]int{"1": 1, "3": 3, "9": 9}[text]
+		if size == 0 {
+			return o, fmt.Errorf("-nodes %s: must be 1, 3 or 9, or several of them with commas", *nodes)
+		}
+		o.nodes = append(o.nodes, size)
 	}
 	for name := range strings.SplitSeq(*names, ",") {
 		i := slices.IndexFunc(systems, func(s system) bool { return s.name == name })
@@ -188,8 +191,8 @@ func (c *comparison) findPrograms(ctx context.Context) (err error) {
 
 // runSession starts a new cluster, and runs the workloads of the session on it.
 func (c *comparison) runSession(ctx context.Context, s session) error {
-	if err := checkNetwork(); err != nil && s.limitsLinks() {
-		c.progress.Printf("skipping the workloads with limited links: %v", err)
+	if err := s.checkMachine(); err != nil {
+		c.progress.Printf("skipping %s: %v", s.workloads[0].nameWith(s.nodes), err)
 		return nil
 	}
 	cl, err := c.startCluster(ctx, s)
@@ -245,6 +248,7 @@ func (c *comparison) runWorkload(ctx context.Context, cl *cluster, w workload) (
 			return nil, err
 		}
 	}
+	cl.store.delayed.Store(w.slowBucket)
 	if err := cl.network.limit(ctx, w.link); err != nil {
 		return nil, err
 	}
@@ -281,6 +285,7 @@ func (c *comparison) jobFor(cl *cluster, j job) job {
 		j.Pids = append(j.Pids, n.cmd.Process.Pid)
 	}
 	j.namespace = cl.network.clients
+	j.Bucket = cl.store.endpoint
 	j.Duration = c.duration
 	if j.Bytes == 0 || j.Bytes > c.bytes {
 		j.Bytes = c.bytes

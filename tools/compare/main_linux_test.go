@@ -52,8 +52,8 @@ func TestEachWorkload(t *testing.T) {
 	require.NoError(t, compare(t.Context(), o, &out, log.New(t.Output(), "", log.Lmicroseconds)))
 	for _, s := range suites {
 		for _, w := range s.workloads {
-			if w.link == 0 {
-				assert.Regexp(t, `\| `+w.nameWith(max(s.nodes, 1))+` \| [^|]+ \| [0-9]`, out.String())
+			if !w.needsNetwork() {
+				assert.Regexp(t, `\| `+w.nameWith(s.sizes()[0])+` \| [^|]+ \| [0-9]`, out.String())
 			}
 		}
 	}

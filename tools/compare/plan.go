@@ -2,6 +2,7 @@ package main
 
 import (
 	"fmt"
+	"os/exec"
 	"slices"
 )
 
@@ -29,7 +30,13 @@ type workload struct {
 	cold    bool   // the job starts with a restarted server and an empty page cache
 	link    int64  // bytes per second to which each node's link is limited during the job; 0: no limit
 	writes  bool   // the result depends on syncing, so zue-nosync and kafka-sync run it too
+	// bucket gives the cluster an object store and three racks, and is only for Zue. slowBucket makes the store take
+	// 100 ms for a PUT and 30 ms for a GET during the job.
+	bucket, slowBucket bool
 }
+
+// needsNetwork reports whether each node needs a network link of its own.
+func (w workload) needsNetwork() bool { return w.link > 0 || w.bucket }
 
 // nameWith returns the workload's name with the cluster size, such as "consume/3". The table shows this name, and
 // -workloads matches it.
@@ -37,9 +44,17 @@ func (w workload) nameWith(nodes int) string { return fmt.Sprintf("%s/%d", w.nam
 
 // suite is a list of workloads that share a cluster.
 type suite struct {
-	nodes      int  // the cluster size that the suite requires; 0 means any
-	needsFirst bool // the first workload writes the topic that the others read
+	nodes      []int // the cluster sizes for which the suite makes sense; nil means 1 and 3
+	needsFirst bool  // the first workload writes the topic that the others read
 	workloads  []workload
+}
+
+// sizes returns the sizes of the clusters on which the suite runs.
+func (s suite) sizes() []int {
+	if s.nodes == nil {
+		return []int{1, 3}
+	}
+	return s.nodes
 }
 
 // Before a measurement, clients put load on Kafka to warm up its JVM. The first block defines these loads. The second
@@ -103,24 +118,69 @@ var suites = []suite{
 		{name: "create", warmUps: forProducers, job: job{Kind: "create", Partitions: 2000}},
 		{name: "idle", warmUps: forConsumers, job: job{Kind: "idle", Clients: 10, Partitions: 500}},
 	}},
-	{nodes: 3, workloads: []workload{{name: "failover", job: job{Kind: "failover", Partitions: 12, Size: 100}}}},
+	{nodes: []int{3}, workloads: []workload{{name: "failover", job: job{Kind: "failover", Partitions: 12, Size: 100}}}},
 	// Reads from disk: 1,000 partitions with 1 record per batch, and 100 partitions with 16.
 	coldSuite(1000, 1),
 	coldSuite(100, 16),
-	linksSuite(0, workload{name: "links-replay", job: job{Kind: "spread", Topic: "history"}}),
-	linksSuite(3, workload{
+	linksSuite(nil, workload{name: "links-replay", job: job{Kind: "spread", Topic: "history"}}),
+	linksSuite([]int{3}, workload{
 		name: "links-stream", warmUps: forProducers,
 		job: job{Kind: "stream-beside", ColdTopic: "history", Partitions: 12, Size: 1024},
 	}),
-	linksSuite(3, workload{
+	linksSuite([]int{3}, workload{
 		name: "links-single-64", warmUps: forProducers,
 		job: job{Kind: "single-beside", ColdTopic: "history", Clients: 64, Partitions: 12, Size: 100},
 	}),
+	// Direct topics. The workloads whose names begin with "links" are the controls, with ordinary topics.
+	bucketSuite("links-write", []int{3, 9}, workload{link: 2_000_000, job: largeBatches}),
+	bucketSuite("direct-write", []int{3, 9}, workload{link: 2_000_000, job: direct(largeBatches)}),
+	bucketSuite("links-racks", []int{3}, workload{job: batchesInRacks}),
+	bucketSuite("direct-racks", []int{3, 9}, workload{job: direct(batchesInRacks)}),
+	bucketSuite("direct-10", []int{3}, workload{job: direct(steadyWrites(10))}),
+	bucketSuite("direct-1000", []int{3}, workload{job: direct(steadyWrites(1000))}),
+	bucketSuite("direct-single-64", []int{3}, workload{
+		slowBucket: true, job: direct(job{Kind: "single", Clients: 64, Partitions: 12, Size: 100}),
+	}),
+	bucketSuite("direct-stream", []int{3}, workload{
+		slowBucket: true, job: direct(job{Kind: "batches", Clients: 1, Partitions: 12, Size: 1024, Batch: 500}),
+	}),
+	bucketSuite("direct-cold", []int{3}, workload{
+		slowBucket: true, cold: true, job: job{Kind: "replay", Topic: "cold"},
+		before: []job{direct(job{Kind: "fill", Topic: "cold", Partitions: 4, Size: 1024, Batch: 2000,
+			Bytes: 400_000_000})},
+	}),
+	bucketSuite("direct-stubs", []int{3}, workload{
+		job: direct(job{Kind: "batches", Clients: 8, Partitions: 1000, Size: 300, Batch: 1}),
+	}),
+}
+
+// largeBatches and batchesInRacks write batches of 128 KiB. The racks together write 6 MB/s.
+var (
+	largeBatches   = job{Kind: "batches", Clients: 1, Partitions: 36, Size: 1024, Batch: 128}
+	batchesInRacks = job{Kind: "racks", Partitions: 36, Size: 1024, Batch: 128, Rate: 2000}
+)
+
+// steadyWrites returns a job that spreads 4 MB/s over the partitions.
+func steadyWrites(partitions int) job {
+	batch := max(100/partitions, 1)
+	return job{Kind: "batches", Clients: 4, Partitions: partitions, Size: 1024, Batch: batch, Rate: 1000}
+}
+
+// direct returns j with a direct topic.
+func direct(j job) job {
+	j.Direct = true
+	return j
+}
+
+// bucketSuite returns a suite that runs w on a cluster with a bucket.
+func bucketSuite(name string, nodes []int, w workload) suite {
+	w.name, w.bucket = name, true
+	return suite{nodes: nodes, workloads: []workload{w}}
 }
 
 // linksSuite returns a suite in which w replays the topic "history" from nodes whose links are limited. The topic is
 // written before the limits apply.
-func linksSuite(nodes int, w workload) suite {
+func linksSuite(nodes []int, w workload) suite {
 	w.link = 20_000_000
 	w.before = []job{{Kind: "fill", Topic: "history", Partitions: 12, Size: 1024, Batch: 100, Bytes: 480_000_000}}
 	return suite{nodes: nodes, workloads: []workload{w}}
@@ -133,7 +193,7 @@ func linksSuite(nodes int, w workload) suite {
 // delays producers.
 func coldSuite(partitions, batch int) suite {
 	prefix := fmt.Sprintf("cold-%d-", partitions)
-	return suite{nodes: 1, needsFirst: true, workloads: []workload{
+	return suite{nodes: []int{1}, needsFirst: true, workloads: []workload{
 		{
 			name: prefix + "fill",
 			job:  job{Kind: "fill", Topic: "cold", Partitions: partitions, Size: 1024, Batch: batch},
@@ -155,9 +215,24 @@ type session struct {
 	workloads []workload
 }
 
-// limitsLinks reports whether the session's nodes need network links of their own.
-func (s session) limitsLinks() bool {
-	return slices.ContainsFunc(s.workloads, func(w workload) bool { return w.link > 0 })
+// needsNetwork reports whether the session's nodes need network links of their own.
+func (s session) needsNetwork() bool {
+	return slices.ContainsFunc(s.workloads, workload.needsNetwork)
+}
+
+func (s session) needsBucket() bool {
+	return slices.ContainsFunc(s.workloads, func(w workload) bool { return w.bucket })
+}
+
+// checkMachine returns an error if this machine cannot run the session.
+func (s session) checkMachine() error {
+	if _, err := exec.LookPath("weed"); err != nil && s.needsBucket() {
+		return fmt.Errorf("it needs SeaweedFS: %w", err)
+	}
+	if s.needsNetwork() {
+		return checkNetwork()
+	}
+	return nil
 }
 
 // sessions returns the clusters to start, with their workloads, for one pass over the selected benchmarks. Zue and
@@ -178,11 +253,11 @@ func (o options) sessions() (all []session) {
 // selectWorkloads returns the workloads of s that match -workloads and apply to this system and cluster size. If they
 // read a topic that the suite's first workload writes, that workload is included too.
 func (o options) selectWorkloads(s suite, sys system, nodes int) []workload {
-	if s.nodes != 0 && s.nodes != nodes {
+	if !slices.Contains(s.sizes(), nodes) {
 		return nil
 	}
 	workloads := slices.DeleteFunc(slices.Clone(s.workloads), func(w workload) bool {
-		impossible := sys.kafka && w.job.Kind == "native"
+		impossible := sys.kafka && (w.job.Kind == "native" || w.bucket)
 		// Changing the fsync setting makes no difference to a workload that does not measure writes.
 		sameAsDefault := sys.invertFsync && !w.writes
 		return impossible || sameAsDefault || !o.workloads.MatchString(w.nameWith(nodes))
