@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/bucket"
 	"github.com/zue-log/zue/storage/batch"
 	"github.com/zue-log/zue/storage/internal/layout"
 )
@@ -196,4 +197,15 @@ func TestClaimRace(t *testing.T) {
 		require.Equal(t, []string{headKey(Cluster(winner + 1))}, m.keys(""))
 	}
 	require.Len(t, outcomes, 3)
+}
+
+// The owner may have acknowledged records of direct topics already, which the rival would later delete as garbage.
+func TestLateReservationDoesNotDisplaceOwner(t *testing.T) {
+	const owner, rival = 1, 2
+	ctx, b := t.Context(), bucket.Dir{Path: t.TempDir()}
+	require.NoError(t, Acquire(ctx, b, owner))
+	require.NoError(t, WriteClaim(ctx, b, owner, Claim{Serial: 1}))
+	require.NoError(t, WriteHead(ctx, b, rival, storage.Position{})) // a request that had timed out
+	require.NoError(t, Acquire(ctx, b, owner), "the owner's next leader")
+	require.ErrorIs(t, Acquire(ctx, b, rival), ErrForeign)
 }

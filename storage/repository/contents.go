@@ -234,7 +234,7 @@ func (c *Contents) isContinuousBackup() bool { return c.Owner() != 0 }
 
 // CheckOwner returns an error that wraps [ErrForeign] unless the repository is unused, or belongs to the given cluster.
 func (c *Contents) CheckOwner(cluster Cluster) error {
-	return ownership{c.newestBaseBackup(), c.reservedBy}.check(cluster)
+	return ownership{newestBaseBackup: c.newestBaseBackup(), reservedBy: c.reservedBy}.check(cluster)
 }
 
 // interruptedBackupKeys returns the sorted keys of the segments that unfinished base backups have uploaded since the

@@ -52,12 +52,19 @@ func reservingClusters(objects []bucket.Object) (clusters []Cluster) {
 type ownership struct {
 	newestBaseBackup *BaseBackup // with a readable manifest; may be nil
 	reservedBy       []Cluster
+	// claimedBy has those of several reserving clusters that have also written a claim, which a cluster does only after
+	// it has acquired the repository.
+	claimedBy []Cluster
 }
 
 // check returns an error if the repository belongs to a cluster other than c. It belongs to the cluster that wrote the
-// newest base backup. Before the first backup, any other cluster's reservation is a conflict.
+// newest base backup. Before the first backup, any other cluster's reservation is a conflict, unless only c has a
+// claim: the repository may then have the only copy of its records already.
 func (o ownership) check(c Cluster) error {
 	owners := o.reservedBy
+	if len(o.claimedBy) > 0 {
+		owners = o.claimedBy
+	}
 	if o.newestBaseBackup != nil {
 		owners = []Cluster{o.newestBaseBackup.Cluster}
 	}
@@ -90,10 +97,22 @@ func readOwnership(ctx context.Context, b bucket.Bucket) (o ownership, err error
 		}
 		// Use the newest base backup whose manifest is intact.
 		if err := base.readManifest(ctx, b); err != nil || base.Err == nil {
-			return ownership{base, o.reservedBy}, err
+			return ownership{newestBaseBackup: base, reservedBy: o.reservedBy}, err
 		}
 	}
-	return o, err
+	if err != nil || len(o.reservedBy) < 2 {
+		return o, err
+	}
+	for _, c := range o.reservedBy {
+		claims, err := ListClaims(ctx, b, c)
+		if err != nil {
+			return o, err
+		}
+		if len(claims) > 0 {
+			o.claimedBy = append(o.claimedBy, c)
+		}
+	}
+	return o, nil
 }
 
 // CheckOwner returns an error that wraps [ErrForeign] unless the repository is unused, or belongs to c. It changes
