@@ -158,3 +158,15 @@ func TestNoBundleIsUploadedToAnotherClustersPrefix(t *testing.T) {
 	require.ErrorIs(t, err, ErrDifferentBuckets)
 	require.Empty(t, s.bucket.keys("direct/"))
 }
+
+func TestNewLeaderFindsMissingBundleAtOnce(t *testing.T) {
+	s := startDirect(t)
+	lost := s.uploadBundle()
+	require.NoError(t, s.appendStub(lost))
+	require.NoError(t, s.appendStub(s.uploadBundle()))
+	s.settle()
+	delete(s.bucket.objects, repository.BundleKey(bundleOf(lost)))
+	s.restart()
+	s.settle()
+	require.ErrorIs(t, s.Status().Direct.Damage, repository.ErrMissing)
+}

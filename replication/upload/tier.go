@@ -170,10 +170,11 @@ func (u *Uploader) Tier(ctx context.Context) (more bool) {
 	attempt(collectingGarbage, func(ctx context.Context) (bool, error) { return false, u.reconcileObjects(ctx, p) })
 	attempt(moving, u.moveRecords)
 	attempt(copying, u.copyFromFormerBuckets)
+	// fillGaps comes first, because reconcileBundles takes no sample while a comparison may still be due.
+	attempt(copyingBundles, u.fillGaps)
 	attempt(keepingBundles, func(ctx context.Context) (bool, error) {
 		return false, errors.Join(u.raiseGenerationIfDue(ctx), u.reconcileBundles(ctx, p))
 	})
-	attempt(copyingBundles, u.fillGaps)
 	u.publishTierStatus()
 	return more
 }
