@@ -58,6 +58,7 @@ func (s *objectStore) start(ctx context.Context, m machine, dir string) error {
 		ports = append(ports, bucketPort+1+i)
 	}
 	weed := command(ctx, append(seaweed.CommandLine(dir, ports), "-s3.config="+users)...)
+	weed.Env = append(os.Environ(), "TMPDIR="+dir) // for its log files
 	output := &harness.Output{}
 	weed.Dir, weed.Stdout, weed.Stderr = dir, output, output
 	var listener net.Listener

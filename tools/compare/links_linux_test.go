@@ -4,6 +4,7 @@ package main
 
 import (
 	"log"
+	"os/exec"
 	"strings"
 	"testing"
 
@@ -17,7 +18,10 @@ func TestWorkloadsWithLimitedLinks(t *testing.T) {
 	if err := checkNetwork(); err != nil {
 		harness.Missing(t, "cannot run the workloads with limited links: %v", err)
 	}
-	o, dir := tinyOptions(t, "-workloads", "links")
+	if _, err := exec.LookPath("weed"); err != nil {
+		harness.Missing(t, "cannot run the workloads for direct topics: %v", err)
+	}
+	o, dir := tinyOptions(t, "-workloads", "links-(replay|stream|single)|direct-(write|racks)/3")
 	var out strings.Builder
 	require.NoError(t, compare(t.Context(), o, &out, log.New(t.Output(), "", log.Lmicroseconds)))
 	for _, s := range o.sessions() {
