@@ -131,8 +131,10 @@ func (r Reader) resolveVisible(
 		return batches, next, nil
 	}
 	count, err := r.resolve(batches[from:], lease, limit)
-	if err != nil && planted.Bug("missing bundle skipped") {
-		return batches[:from], next, nil
+	if planted.Bug("missing bundle skipped") {
+		if err != nil {
+			return batches[:from], next, nil
+		}
 	}
 	// The folder of an aborted batch can be deleted before this node has cleaned its stub.
 	if errors.Is(err, repository.ErrMissing) && r.isAborted(partition, &batches[from]) {
