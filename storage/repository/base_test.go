@@ -10,8 +10,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/zue-log/zue/storage"
-	"github.com/zue-log/zue/storage/bucket"
 	"github.com/zue-log/zue/storage/batch"
+	"github.com/zue-log/zue/storage/bucket"
 	"github.com/zue-log/zue/storage/internal/layout"
 )
 
