@@ -64,6 +64,7 @@ func (g *generator) writeCluster() {
 	c.writeQueues()
 	c.writeProducers()
 	c.writeTiered()
+	c.writeDirect()
 	c.createTopic("mistake", 1, nil)
 	c.expect(earlierPoint, readAll("mistake", 0, c.append("mistake", 0, "deleted by mistake")...))
 	c.createTopic("ledger", 1, nil)

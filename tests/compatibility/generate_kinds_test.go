@@ -29,6 +29,7 @@ var fileKinds = []string{
 	`/\d{20}\.log$`, `\.index$`, `\.partitions$`, `\.summary$`, `/cut-.*\.saved$`, `/state$`, `/\.?lock$`,
 	`/admin\.key$`, `/login-required$`, `/bucket-checked$`, `/peers-seen$`, `/secret$`, `\.tar$`,
 	`/writer/.*/promoted$`, `/cluster-\w+/log/`, `/head/`, `/base/`, `/segments/`, `/bucket/log/`, `/tier/`, `/writer/`,
+	`/direct/`,
 }
 
 // temporaryFile matches the files that a killed server may or may not leave behind.
@@ -43,7 +44,7 @@ var recordKinds = []string{
 
 // otherKinds has the variants of segments, entries and batches that kindsIn recognizes.
 var otherKinds = []string{
-	"cleaned segment", "gap row", "batch with gaps", "empty batch", "control batch", "transactional batch",
+	"cleaned segment", "gap row", "batch with gaps", "empty batch", "control batch", "transactional batch", "stub",
 }
 
 // controlKind names a type of control entry.
@@ -144,6 +145,10 @@ func noteSegment(t *testing.T, found map[string]bool, path string) {
 
 // noteBatch adds the kinds in a server's batch to found.
 func noteBatch(t *testing.T, found map[string]bool, row batch.Row, body []byte) {
+	if batch.IsStub(body) {
+		found["stub"] = true
+		return
+	}
 	reader, err := batch.Open(body, 0, math.MaxInt32)
 	require.NoError(t, err)
 	header := reader.Header()

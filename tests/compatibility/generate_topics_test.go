@@ -230,6 +230,16 @@ func (c *cluster) writeTiered() {
 	c.expect(changes, appendAt("archive", 1+len(records)))
 }
 
+// writeDirect writes a direct topic with a record in a bundle, and one in the log.
+func (c *cluster) writeDirect() {
+	c.createTopic("clicks", 1, client.Settings{"storage": "direct"})
+	c.leader.run(c.produce(c.newProducer(nil), "clicks", 0, 0, 0, "in a bundle"))
+	records := append(describeFrom(0, withValues("in a bundle")), c.append("clicks", 0, "beside a stub")...)
+	c.expect(contents, readAll("clicks", 0, records...))
+	c.expect(earlierPoint, readAll("clicks", 0, records...))
+	c.expect(changes, appendAt("clicks", len(records)))
+}
+
 // writeCompacted makes the cleaners remove a record from a batch, and a batch from an entry.
 func (c *cluster) writeCompacted() {
 	c.createTopic("prices", 1, client.Settings{
