@@ -30,13 +30,6 @@ func TestDirectTopicsWithFaults(t *testing.T) {
 		require.NoError(t, err)
 		d.prepare(t) // before the timeout begins
 	}
-	killLeader := func(begun func()) {
-		leader := c.leader()
-		begun()
-		c.nodes[leader].Kill()
-		c.leader()
-		c.nodes[leader].Start()
-	}
 	killFollowerAndBucket := func(begun func()) {
 		leader := c.leader()
 		follower := c.nodes[(leader+1)%len(c.nodes)]
@@ -53,7 +46,7 @@ func TestDirectTopicsWithFaults(t *testing.T) {
 		mount(bucket)
 		follower.Start()
 	}
-	produceDuringFaults(t, c, clients, [kills]outage{killLeader, killFollowerAndBucket})
+	produceDuringFaults(t, c, clients, [kills]outage{c.leaderOutage, killFollowerAndBucket})
 	folders, err := os.ReadDir(filepath.Join(bucket, "direct"))
 	require.NoError(t, err)
 	require.NotEmpty(t, folders)

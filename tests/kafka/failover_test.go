@@ -40,15 +40,17 @@ func TestLeaderKilled(t *testing.T) {
 			require.NoError(t, d.client.createTopic(oneCall(t), c.servers, d.name), d.name)
 		}
 	}
-	killLeader := func(begun func()) {
-		leader := c.leader()
-		begun()
-		c.nodes[leader].Kill()
-		t.Logf("killed node %d", leader+1)
-		c.leader()
-		c.nodes[leader].Start()
-	}
-	produceDuringFaults(t, c, clients, [kills]outage{killLeader, killLeader})
+	produceDuringFaults(t, c, clients, [kills]outage{c.leaderOutage, c.leaderOutage})
+}
+
+// leaderOutage is an [outage] that kills the leader, and restarts it when another node has been elected.
+func (c *cluster) leaderOutage(begun func()) {
+	leader := c.leader()
+	begun()
+	c.nodes[leader].Kill()
+	c.t.Logf("killed node %d", leader+1)
+	c.leader()
+	c.nodes[leader].Start()
 }
 
 // outage causes a fault, and ends it again. It calls begun to let the producers continue.

@@ -164,7 +164,7 @@ func testRestoreOfDirect(t *testing.T, s3 *seaweed.Server, prefix string) {
 	out, err = verify()
 	require.NoError(t, err, out)
 
-	// The leader reports a missing bundle, and so does a restore.
+	// The leader reports a missing bundle, and reads fail.
 	oldest := old.bundles()[0].Key
 	require.NoError(t, s3.Direct(u.prefix).Delete(t.Context(), []string{oldest}))
 	restart("--bucket", s3.Location(u.prefix))

@@ -63,7 +63,7 @@ type Append struct {
 
 	transactional bool        // transactional batches are allowed: see AppendTransactional
 	charged       bool        // [Caller.ChargeAppend] has charged the batches already
-	stubs         *stubOrigin // nil, unless the batches are stubs, which the node that has uploaded them has validated
+	stubs         *stubOrigin // set if the batches are stubs; the node that uploaded them has validated them
 	holds         storageHolds
 	// pending counts the log entries in flight, plus one until all have been submitted. Done is called at zero.
 	pending atomic.Int32

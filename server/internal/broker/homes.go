@@ -16,8 +16,8 @@ import (
 const (
 	// homesLifetime is how long a node uses the leader's list of homes, and how long it waits for a new one.
 	homesLifetime = time.Second
-	// settlingTime is how long a new leader takes each connected voter for fit. Clients ask for metadata right after an
-	// election, and keep it for minutes, so they would otherwise all stay with the leader.
+	// settlingTime is how long a new leader assumes that each connected voter is fit. Clients ask for metadata right
+	// after an election, and keep it for minutes, so they would otherwise all stay with the leader.
 	settlingTime = 10 * time.Second
 )
 

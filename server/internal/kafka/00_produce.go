@@ -44,7 +44,7 @@ type produceRequest struct {
 	// slot holds the response's position in the connection's queue, so that responses are sent in request order.
 	slot   conn.Slot
 	append broker.Append
-	// batches has those of append, of which there are as many as ordinary says, and then those for direct topics.
+	// batches has all batches of the request. batches[:ordinary] belong to append, and the rest to direct topics.
 	batches       []broker.Batch
 	ordinary      int
 	conn          *conn.Conn

@@ -71,12 +71,13 @@ func TestRequestsReferencePage(t *testing.T) {
 
 const settingsHead = `# Topic settings
 
-Names and values are Kafka's. [What the settings of topics do](topics.md) explains them, and names the flags that change defaults.
+Names and values are Kafka's, except for storage, which only Zue has.
+[What the settings of topics do](topics.md) explains them, and names the flags that change defaults.
 `
 
 func TestSettingsReferencePage(t *testing.T) {
 	var effective, stored []string
-	for s := catalog.Setting(1); s <= catalog.ValueSchemaValidation; s++ {
+	for s := catalog.Setting(1); s <= catalog.Storage; s++ {
 		if !broker.IsSetting(s.String()) {
 			continue
 		}
