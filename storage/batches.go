@@ -36,7 +36,7 @@ func (e *Entry) singleBatchRow() batch.Row {
 
 // Records returns a reader of the entry's records; a control entry has none. The records point into the entry's body,
 // or into a buffer of the reader if their batch is compressed. An error wraps batch.ErrMalformed or
-// batch.ErrUnsupported.
+// batch.ErrUnsupported. After batch.ErrStub, from Records or from Next, the reader continues with the next batch.
 func (e *Entry) Records() (RecordReader, error) {
 	var r RecordReader
 	if e.Kind == KindControl {

@@ -642,26 +642,26 @@ func (d *dirWalk) damagedEntry(bad *layout.Damage) *storage.Entry {
 }
 
 // checkRecords checks that all records of a data entry can be decoded, and that their offsets match the entry's header.
-func checkRecords(h layout.EntryHeader, body []byte) (err error) {
-	defer func() {
-		if errors.Is(err, batch.ErrStub) {
-			err = nil // the records are in the bucket
-		}
-	}()
+// It skips stubs, whose records are in the bucket.
+func checkRecords(h layout.EntryHeader, body []byte) error {
 	e := storage.Entry{Kind: storage.Kind(h.Kind), Offset: h.Offset, OffsetCount: h.OffsetCount, Body: body}
 	r, err := e.Records()
-	if err != nil {
+	if err != nil && !errors.Is(err, batch.ErrStub) {
 		return err
 	}
 	var rec batch.Record
-	for next := h.Offset; ; next = rec.Offset + 1 {
+	for next := h.Offset; ; {
 		ok, err := r.Next(&rec)
+		if errors.Is(err, batch.ErrStub) {
+			continue
+		}
 		if !ok || err != nil {
 			return err
 		}
 		if rec.Offset < next {
 			return fmt.Errorf("%w: offset %d comes after %d", batch.ErrMalformed, rec.Offset, next-1)
 		}
+		next = rec.Offset + 1
 	}
 }
 

@@ -828,3 +828,23 @@ func FuzzWalkSegment(f *testing.F) {
 		}
 	})
 }
+
+// A stub has no records to decode, but the other batches of its entry do.
+func TestCheckRecordsContinuesAfterStubs(t *testing.T) {
+	good := walk(t, memLog(t, 1), "log").entries[0].Entry.Body
+	stub := batch.Stub{BundleSize: 1000, Length: uint32(len(good))}.AppendTo(nil, good)
+	bad := bytes.Clone(good)
+	bad[batch.HeaderSize+4]++ // the first record's offset delta
+	check := func(batches ...[]byte) error {
+		var rows []batch.Row
+		for i, b := range batches {
+			rows = append(rows, batch.Row{Partition: uint32(i), Count: 1, Length: uint32(len(b))})
+		}
+		h := layout.EntryHeader{Kind: layout.KindBatches, OffsetCount: uint32(len(rows))}
+		return checkRecords(h, append(batch.AppendTable(nil, rows), bytes.Join(batches, nil)...))
+	}
+	require.NoError(t, check(stub))
+	require.NoError(t, check(stub, good, stub, stub, good))
+	require.ErrorIs(t, check(stub, bad), batch.ErrMalformed)
+	require.ErrorIs(t, check(good, stub, stub, bad), batch.ErrMalformed)
+}
