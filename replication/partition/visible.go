@@ -64,7 +64,7 @@ func (r Reader) Visible(dst []storage.PartitionBatch, partition uint32, offset, 
 		}
 		if !hidden {
 			batches = append(batches, b)
-			// A salvaged log can have stubs in a topic that is not direct.
+			// A topic that is deleted during the read is no longer direct, but its stubs must not reach a client.
 			resolves = resolves || isStub(b) && !r.keepsStubs
 		}
 	}

@@ -65,15 +65,15 @@ func ParseStub(body []byte) (Stub, error) {
 		Checksum:   be.Uint32(b[40:]),
 	}
 	if s.Length < HeaderSize || uint64(s.Position)+uint64(s.Length) > uint64(s.BundleSize) ||
-		s.BundleSize > maxBundleSize {
+		s.BundleSize > MaxBundleSize {
 		return Stub{}, fmt.Errorf("%w: a stub for %d bytes at position %d of a bundle with %d",
 			ErrMalformed, s.Length, s.Position, s.BundleSize)
 	}
 	return s, nil
 }
 
-// maxBundleSize bounds the memory that a stub can make a reader allocate. Bundles are much smaller.
-const maxBundleSize = 64 << 20
+// MaxBundleSize bounds the bytes that a stub or an object can make a reader allocate. Real bundles are much smaller.
+const MaxBundleSize = 64 << 20
 
 // Length returns the length of an encoded batch or, for a stub, that of the batch for which it stands.
 func Length(body []byte) int {

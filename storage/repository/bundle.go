@@ -217,7 +217,7 @@ func (f Folder) Copy(ctx context.Context, from, to bucket.Bucket, t Transfer) er
 		sizes[o.Key] = o.Size
 	}
 	objects = slices.DeleteFunc(objects, func(o bucket.Object) bool {
-		return sizes[o.Key] == o.Size || o.Size < trailerBytes || o.Size > maxBundleBytes
+		return sizes[o.Key] == o.Size || o.Size < trailerBytes || o.Size > batch.MaxBundleSize+trailerBytes
 	})
 	return t.forEach(ctx, len(objects), func(ctx context.Context, i int) error {
 		data, err := Transfer{}.load(ctx, from, objects[i].Key, objects[i].Size-trailerBytes)
@@ -233,6 +233,3 @@ func (f Folder) Copy(ctx context.Context, from, to bucket.Bucket, t Transfer) er
 		})
 	})
 }
-
-// maxBundleBytes bounds the memory for copying an object that only pretends to be a bundle.
-const maxBundleBytes = 64 << 20

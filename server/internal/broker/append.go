@@ -161,12 +161,12 @@ func (c *Caller) submitAll(a *Append) {
 // the entry is in flight.
 func (c *Caller) submit(a *Append, batches []Batch, size int) {
 	e := c.newEntry(a, size, nil)
-	if a.stubs == nil {
-		e.fill(batches, c.sender())
-	} else {
-		e.fill(batches, a.stubs.user)
+	sender, expired := c.sender(), false
+	if a.stubs != nil {
+		sender, expired = a.stubs.user, c.broker.Scheduler.Now().After(a.stubs.deadline)
 	}
-	if a.stubs != nil && c.broker.Scheduler.Now().After(a.stubs.deadline) {
+	e.fill(batches, sender)
+	if expired {
 		e.append.Err = errBucketSlow
 		e.batchesDone(&e.append)
 		return
