@@ -136,7 +136,7 @@ func (f *Fetch) readOrRedirect(r *Redirector) {
 	replicas := r.eligible(known)
 	leaderIsEligible := len(replicas) > 0 && replicas[0].Node == leader
 	leavesLeader := leader == b.Self && !leaderIsEligible && len(replicas) > 0
-	if leavesLeader && !b.catalog.Objects().HasDirectTopics() {
+	if leavesLeader && !f.namesDirectPartition() {
 		f.full = true // the response needs only offsets and errors
 	}
 	f.readInRounds()
@@ -149,6 +149,14 @@ func (f *Fetch) readOrRedirect(r *Redirector) {
 	default:
 		f.sendBack(r, leader)
 	}
+}
+
+// namesDirectPartition reports whether the request has a partition of a direct topic.
+func (f *Fetch) namesDirectPartition() bool {
+	return f.caller.HasDirectTopics() && slices.ContainsFunc(f.Partitions, func(p FetchPartition) bool {
+		direct, _ := f.caller.lookUpDirect(&p.Ref)
+		return direct
+	})
 }
 
 // hasQuota reports whether the consumer has a byte rate. Each node enforces that by itself, so a consumer that reads
