@@ -106,7 +106,7 @@ func TestMinorityWithAnotherBucket(t *testing.T) {
 	c.nodes[2].awaitLogged("the nodes see different buckets")
 	require.Contains(t, fmt.Sprint(c.nodes[2].Status().Warnings), "the nodes see different buckets")
 	c.nodes[0].awaitTiered(100)
-	require.ErrorContains(t, c.nodes[0].adminClient().Remove(t.Context(), 1, 2), "the only copy of the tiered or direct records")
+	require.ErrorContains(t, c.nodes[0].adminClient().Remove(t.Context(), 1, 2), "the only copy of some records")
 }
 
 func TestClonedServer(t *testing.T) {

@@ -93,7 +93,7 @@ func (c *Cluster) OnlyAccessToBucket(leaving ...uint16) string {
 	if leavingWithAccess == 0 || !othersLackAccess {
 		return ""
 	}
-	return fmt.Sprintf("node %d sees the bucket with the only copy of the tiered or direct records, "+
+	return fmt.Sprintf("node %d sees the bucket with the only copy of some records, "+
 		"and the remaining nodes do not: give them the same bucket first", leavingWithAccess)
 }
 

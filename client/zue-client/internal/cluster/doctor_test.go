@@ -163,7 +163,7 @@ func TestOnlyNodeWithTheBucketMustStay(t *testing.T) {
 	for i, n := range poll.Nodes {
 		n.Status.Bucket = &api.BucketStatus{Uploading: i == 0, Differs: true, Tier: api.TierStatus{Objects: 1}}
 	}
-	require.Contains(t, strings.Join(poll.Obstacles(1), ";"), "the only copy of the tiered or direct records")
+	require.Contains(t, strings.Join(poll.Obstacles(1), ";"), "the only copy of some records")
 	require.Empty(t, poll.OnlyAccessToBucket(2, 3))
 	poll.Nodes[1].Status.Bucket.Differs = false
 	require.Empty(t, poll.OnlyAccessToBucket(1))
