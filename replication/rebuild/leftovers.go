@@ -147,8 +147,8 @@ type OtherLeftovers struct {
 	// Cleaned says that the cleaner has rewritten entries after the fork. It may have removed changes of topics, and
 	// the markers which show that a transaction was open at the fork.
 	Cleaned bool
-	// Removed counts the offsets whose records were tiered, expired, trimmed or compacted, or belong to a deleted
-	// or a direct topic. It includes the records of aborted transactions if the cleaner has removed them.
+	// Removed counts the offsets whose records were tiered, expired, trimmed or compacted, or whose topic is
+	// direct or was deleted. It includes the records of aborted transactions if the cleaner has removed them.
 	Removed uint64
 	// RemovedFrom names the existing topics to which the removed records may have belonged, and Tiered describes the
 	// ranges of offsets in the bucket that may have some of them.

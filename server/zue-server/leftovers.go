@@ -380,7 +380,7 @@ func (r *rebuilder) warnOfLeftovers(l *leftoverReport, other rebuild.OtherLeftov
 			"so compare the first ones of each partition before you append them", l.MaybeShared))
 	}
 	if l.Removed > 0 {
-		r.warn(fmt.Sprintf("the list is missing up to %s that are not in this log, because of tiering, "+
+		r.warn(fmt.Sprintf("the list is missing up to %s that this log does not have, because of tiering, "+
 			"direct topics, retention, compaction, an abort or the deletion of a topic; "+
 			"existing topics that may be affected: %s",
 			units.Count(l.Removed, "record"), cmp.Or(strings.Join(l.RemovedFrom, ", "), "none")))

@@ -71,7 +71,7 @@ func TestRequestsReferencePage(t *testing.T) {
 
 const settingsHead = `# Topic settings
 
-Names and values are Kafka's, except for storage, which only Zue has.
+Names and values are Kafka's, except for the setting "storage", which only Zue has.
 [What the settings of topics do](topics.md) explains them, and names the flags that change defaults.
 `
 
