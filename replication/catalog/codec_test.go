@@ -11,6 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/zue-log/zue/replication/internal/field"
 	"github.com/zue-log/zue/replication/watermark"
 	"github.com/zue-log/zue/storage"
 )
@@ -143,6 +144,26 @@ func TestDrillReplacesNoCluster(t *testing.T) {
 			_, replaced := all[:length].Replacing(cluster)
 			require.Equal(t, slices.Contains(want, cluster), replaced, "cluster %d after %d promotions", cluster, length)
 		}
+	}
+}
+
+// A point of the timeline stores its limit for removing tombstones only if the limit differs from that of the previous
+// point. FuzzParsePart has found that a repeated limit was accepted, so that a checkpoint had two encodings.
+func TestTimelineRefusesRepeatedLimit(t *testing.T) {
+	point := func(limit ...byte) []byte { return append([]byte{1, 0, 0}, limit...) }
+	unchanged, limit0, limit5 := point(0), point(1, 0, 0), point(1, 5, 0)
+	for name, c := range map[string]struct {
+		first, second []byte
+		valid         bool
+	}{
+		"raised by the first point":  {limit5, unchanged, true},
+		"raised by the second point": {unchanged, limit5, true},
+		"repeated":                   {limit5, limit5, false},
+		"initial limit repeated":     {limit0, unchanged, false},
+	} {
+		d := field.NewReader(slices.Concat([]byte{2}, c.first, c.second))
+		readTimeline(&d)
+		require.Equal(t, c.valid, d.End() == nil, name)
 	}
 }
 

@@ -127,7 +127,7 @@ func readTimeline(d *field.Reader) timeline {
 	l := timeline{}
 	var p timePoint
 	for n := d.UvarintUpTo(maxPoints); n > 0 && !d.Failed(); n-- {
-		last := p.index
+		last := p
 		p.index += d.UvarintUpTo(maxOffset)
 		// monotonicMillis is a version of the time that never falls. The wall-clock time can, so its difference is
 		// signed.
@@ -137,8 +137,11 @@ func readTimeline(d *field.Reader) timeline {
 		// How far all nodes had compacted each topic is stored only if it differs from the previous point.
 		if raised := d.Bool(); raised {
 			p.tombstoneLimit = watermark.ReadPerTopic(d)
+			if p.tombstoneLimit == last.tombstoneLimit {
+				d.Fail("a point repeats the limit for removing tombstones")
+			}
 		}
-		if p.index <= last {
+		if p.index <= last.index {
 			d.Fail("points are not in order")
 		}
 		l = append(l, p)
