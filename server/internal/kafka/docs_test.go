@@ -3,6 +3,7 @@ package kafka
 import (
 	"fmt"
 	"maps"
+	"math"
 	"slices"
 	"strings"
 	"testing"
@@ -77,7 +78,7 @@ Names and values are Kafka's, except for the setting "storage", which only Zue h
 
 func TestSettingsReferencePage(t *testing.T) {
 	var effective, stored []string
-	for s := catalog.Setting(1); s <= catalog.Storage; s++ {
+	for s := range catalog.Setting(math.MaxUint8) {
 		if !broker.IsSetting(s.String()) {
 			continue
 		}
