@@ -186,8 +186,10 @@ func (n *Node) freeSpace() (space core.FreeSpace, segmentBytes int64) {
 func preallocatedBytes(log storage.Metrics, freeBytes int64) int64 {
 	restOfActiveSegment := log.UnusedBytes
 	nextSegmentFile := log.PreparedBytes
-	if freeBytes >= nextSegmentFile {
-		// That file does not count, because using it would make the log preallocate another one from the free space.
+	// The next segment's file counts only if another program has taken the reserve. Otherwise, using the file would make
+	// the log preallocate another one from the space that the cleaner needs, and a node whose segments end earlier than
+	// the quorum's could fail. The log itself leaves about one segment free, apart from the cleaner's temporary copy.
+	if freeBytes+log.CleaningBytes >= nextSegmentFile/2 {
 		return restOfActiveSegment
 	}
 	return restOfActiveSegment + nextSegmentFile

@@ -15,6 +15,7 @@ import (
 
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/batch"
 	"github.com/zue-log/zue/storage/vfs"
 )
 
@@ -142,6 +143,41 @@ func TestWhichRecordsWait(t *testing.T) {
 	require.True(t, startLateCleaner(t, oneSegment).waits.Load())
 	require.False(t, startLateCleaner(t, oneSegment, "default").waits.Load())
 	require.True(t, startLateCleaner(t, 0, "default").waits.Load())
+}
+
+// Offset commits stop while the log still has the file for its next segment. A node whose segments end at other entries
+// than the leader's needs that file, and the cleaner needs the free space that a further file would take.
+func TestCommitsLeaveThePreparedFile(t *testing.T) {
+	const segment = 1 << 20
+	log, err := storage.Open("log", storage.Options{SegmentBytes: segment, FS: vfs.NewMem()})
+	require.NoError(t, err)
+	defer log.Close()
+	for len(log.Sealed()) == 0 || log.Metrics().UnusedBytes > segment/4 {
+		_, err := log.Append(storage.Record{Value: make([]byte, segment/16)})
+		require.NoError(t, err)
+		require.Eventually(t, func() bool { return log.Metrics().PreparedBytes > 0 }, time.Minute, time.Millisecond)
+	}
+	spaceWith := func(free int64) core.FreeSpace {
+		n := &Node{log: log, opts: Options{
+			Core: core.Config{SegmentBytes: segment}, Free: func() (int64, int64) { return free, 1 << 30 },
+		}}
+		space, _ := n.freeSpace()
+		return space
+	}
+	require.Equal(t, core.SpaceForNone, spaceWith(segment*5/4))
+	require.Equal(t, core.SpaceForNone, spaceWith(segment-8192), "the last segment has brought its index files")
+	require.Equal(t, core.SpaceForReserved, spaceWith(0), "another program has filled the disk")
+
+	// The cleaner's copy of a segment takes free space for a while, which must not look like another program.
+	sealed, copied := log.Sealed()[0], int64(0)
+	require.NoError(t, log.Clean(sealed.StartLogPos.Index, sealed.EndLogPos.Index,
+		func(_ uint64, _ batch.Row, body []byte) ([]byte, error) {
+			require.Equal(t, core.SpaceForNone, spaceWith(segment*5/4-copied), "after %d bytes", copied)
+			copied += int64(len(body))
+			return body, nil
+		}))
+	require.Greater(t, copied, int64(segment*7/8))
+	require.Eventually(t, func() bool { return spaceWith(0) == core.SpaceForReserved }, time.Minute, time.Millisecond)
 }
 
 func TestWhenTheCleanerHurries(t *testing.T) {

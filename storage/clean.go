@@ -144,7 +144,7 @@ func (l *Log) clean(after, last uint64, keep KeepFunc) error {
 		return err
 	}
 	c := cleaning{cleanedWriter: writer, tableFilter: tableFilter{keep: keep}}
-	defer func() { l.releaseInBackground(c.pinned) }()
+	defer c.releaseInBackground()
 	// Before copying, check that one segment can span all these indexes and offsets.
 	if err = writer.checkFits(0, newest.endLogPos); err == nil {
 		err = c.copyAll(old)
@@ -165,15 +165,19 @@ func (l *Log) clean(after, last uint64, keep KeepFunc) error {
 	return l.replaceSealed(old, rewritten, addsNothing)
 }
 
-// releaseInBackground releases a reference to each segment in the background. Releasing the last reference to a removed
-// file frees its blocks, which can take as long as cleaning it.
-func (l *Log) releaseInBackground(segments []*segment) {
+// releaseInBackground releases the references to the old segments in the background. Releasing the last reference to a
+// removed file frees its blocks, which can take as long as cleaning it.
+func (c *cleaning) releaseInBackground() {
+	l, copiedBytes := c.log, c.copiedBytes
 	l.retired.mu.Lock()
-	l.retired.segments = append(l.retired.segments, segments...)
+	l.retired.segments = append(l.retired.segments, c.pinned...)
 	l.retired.mu.Unlock()
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.background(0, l.retired.release)
+	l.background(0, func() {
+		l.retired.release()
+		l.stats.cleaningBytes.Add(-copiedBytes)
+	})
 }
 
 // retiredSegments holds references to segments that Clean has finished reading, until a background task releases them.
@@ -213,7 +217,8 @@ type cleaning struct {
 	source         layout.Source // reads the old segments
 	// pinned holds references to the first few old segments. Dropping the last reference to a deleted file frees its
 	// disk blocks, which is slow, so these references are dropped in the background.
-	pinned []*segment
+	pinned      []*segment
+	copiedBytes int64 // this call's share of Metrics.CleaningBytes
 }
 
 // copyAll copies the old segments to the new one, without the batches and records that the KeepFunc rejects.
@@ -265,7 +270,7 @@ func (c *cleaning) copyEntry(h layout.EntryHeader, body []byte) error {
 		if err != nil || left == nil {
 			return err
 		}
-		return c.add(&h, left)
+		return c.addCopy(&h, left)
 	}
 	// A KindData body is a single batch. No table describes it, so build the row that the KeepFunc expects.
 	row := batch.Row{Count: h.OffsetCount, Offset: h.Offset, Length: uint32(len(body)), Checksum: h.BodyCRC}
@@ -274,5 +279,13 @@ func (c *cleaning) copyEntry(h layout.EntryHeader, body []byte) error {
 		return err
 	}
 	h.BodyCRC = row.Checksum
-	return c.add(&h, left)
+	return c.addCopy(&h, left)
+}
+
+// addCopy adds an entry to the new segment. It counts the entry in Metrics.CleaningBytes before writing it.
+func (c *cleaning) addCopy(h *layout.EntryHeader, body []byte) error {
+	size := layout.EntrySize(uint32(len(body)))
+	c.copiedBytes += size
+	c.log.stats.cleaningBytes.Add(size)
+	return c.add(h, body)
 }

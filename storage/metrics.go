@@ -26,6 +26,9 @@ type Metrics struct {
 	// UnusedBytes is the free space in the active segment, and PreparedBytes the size of the next segment's file, or 0.
 	// The disk has allocated both already.
 	UnusedBytes, PreparedBytes int64
+	// CleaningBytes is the size of the entries that Clean has copied so far. They take disk space twice, until Clean
+	// has released the old segments, or has failed.
+	CleaningBytes int64
 
 	Groups  uint64 // writes; concurrent appends share one
 	Entries uint64 // appended entries
@@ -69,6 +72,7 @@ func (l *Log) Metrics() Metrics {
 	if l.nextSegment.ready != nil {
 		m.PreparedBytes = l.nextSegment.ready.fileSize()
 	}
+	m.CleaningBytes = l.stats.cleaningBytes.Load()
 	all := l.sizes()
 	m.MappedSegments = int(l.mapped.count.Load())
 	m.FileBytes, m.EntryBytes = all.files, all.entries
@@ -144,4 +148,5 @@ type stats struct {
 	counts                       Metrics // guarded by Log.mu
 	sealed                       sizes   // cached total size of the sealed segments; guarded by Log.mu
 	syncs, syncTime, corruptions atomic.Int64
+	cleaningBytes                atomic.Int64
 }

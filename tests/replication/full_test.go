@@ -271,7 +271,7 @@ func TestTransactionsOnFullDisks(t *testing.T) {
 	c.useReserve()
 	k := dialAnonymous(c.leader())
 	defer k.close()
-	for i := range 10_000 { // cleaning frees some space at first
+	for i := range 10_000 { // while the cleaners rewrite segments, which changes the free space
 		k.ask(commit(fmt.Sprint("late", i), 1, 4000))
 	}
 	require.NoError(t, committed.end(true))
