@@ -30,10 +30,14 @@ return_files() {
 }
 
 suite_race() {
+    step race_tests ./server/...
+}
+
+suite_race-programs() {
     step install_seaweedfs
     step install_azurite
-    step race_tests ./...
-    step go test -race -count=1 -tags faults ./internal/location
+    step race_tests_outside_server
+    step go test -race -count=1 -tags buckets ./internal/location
 }
 
 suite_race-libraries() {
@@ -47,11 +51,22 @@ race_tests() {
         xargs go test -race -count=1 -timeout 40m -parallel 4
 }
 
+race_tests_outside_server() {
+    local others
+    mapfile -t others < <(go list ./... | grep -vxFf <(go list ./server/...))
+    race_tests "${others[@]}"
+}
+
 suite_faults() {
     step install_debian ip:iproute2 strace
+    step tagged_root_tests faults -parallel 3
+}
+
+suite_buckets() {
+    step install_debian ip:iproute2
     step install_seaweedfs
     step install_azurite
-    step tagged_root_tests faults -parallel 3
+    step tagged_root_tests buckets -parallel 3
 }
 
 # It builds earlier releases, so the clone must not be shallow.
@@ -62,11 +77,19 @@ suite_upgrade() {
 # tests/kafka is a module of its own, because no other code needs its dependencies.
 in_kafka_module() { GOWORK=off go -C tests/kafka "$@"; }
 
+# The tests in tests/kafka that the suite clients-faults runs. The suite clients runs all others.
+client_fault_tests='Faults|Killed|Replay|Import|Pipeline|Rolling|NeverGoBack|FullDisk|Restore|Recover|Salvage'
+
 suite_clients() {
     step install_kafka_clients
     step install_identity_provider
     step in_kafka_module vet . ./driver
-    step in_kafka_module test -count=1 -timeout 40m -parallel 8 .
+    step in_kafka_module test -count=1 -timeout 40m -parallel 8 -skip "$client_fault_tests" .
+}
+
+suite_clients-faults() {
+    step install_kafka_clients
+    step in_kafka_module test -count=1 -timeout 40m -parallel 8 -run "$client_fault_tests" .
 }
 
 suite_streams() {

@@ -1,11 +1,10 @@
-//go:build faults
+//go:build buckets
 
 package replication
 
 import (
 	"cmp"
 	"context"
-	"crypto/rand"
 	"io"
 	"net/http"
 	"os"
@@ -19,7 +18,6 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
-	"github.com/twmb/franz-go/pkg/kgo"
 	"golang.org/x/sync/errgroup"
 
 	"github.com/zue-log/zue/client"
@@ -48,37 +46,6 @@ func startSingle(t *testing.T, s client.Settings, flags ...string) *cluster {
 	c.waitHealthy()
 	require.NoError(t, c.dial().CreateTopicsWith(t.Context(), 100, s, "load"))
 	return c
-}
-
-// produceAt appends records of 1,000 random bytes to all partitions at a rate, whether or not the server keeps up. It
-// returns the sorted times from when each record was due to its acknowledgement.
-func produceAt(t *testing.T, n *node, megabytesPerSecond int, duration time.Duration) (latencies []time.Duration) {
-	k, err := kgo.NewClient(kgo.SeedBrokers(n.Address()), kgo.DefaultProduceTopic("load"), kgo.ProducerLinger(0),
-		kgo.ProducerBatchCompression(kgo.NoCompression()), kgo.RecordPartitioner(kgo.ManualPartitioner()),
-		n.kafkaDialer())
-	require.NoError(t, err)
-	defer k.Close()
-	value := make([]byte, 1000)
-	rand.Read(value)
-	require.NoError(t, k.ProduceSync(t.Context(), &kgo.Record{Value: value}).FirstErr())
-	start := time.Now()
-	for tick := range int(duration / time.Millisecond) {
-		due := start.Add(time.Duration(tick) * time.Millisecond)
-		<-time.After(time.Until(due))
-		for range megabytesPerSecond {
-			k.Produce(t.Context(), &kgo.Record{Value: value, Partition: int32(tick % 100)}, func(_ *kgo.Record, err error) { // one at a time
-				assert.NoError(t, err)
-				latencies = append(latencies, time.Since(due))
-			})
-		}
-	}
-	require.NoError(t, k.Flush(t.Context()))
-	slices.Sort(latencies)
-	return latencies
-}
-
-func middleOf[T cmp.Ordered](values []T) T {
-	return slices.Sorted(slices.Values(values))[len(values)/2]
 }
 
 // TestCostOfUpload compares appends at 20 MB/s without a bucket, with one, and with a topic whose records all move

@@ -1,4 +1,4 @@
-//go:build faults
+//go:build buckets
 
 package replication
 
@@ -124,46 +124,6 @@ func flaky(*http.Request) seaweed.Fault {
 	return seaweed.Fault{}
 }
 
-// pipelinePartitions is the number of partitions of the topics of a pipeline.
-const pipelinePartitions = 3
-
-// runPipeline copies each record of the topic "in" to the same partition of "left" and "right", with the value that
-// transform returns. It aborts every third transaction.
-func (c *cluster) runPipeline(
-	ctx context.Context, commits *atomic.Int64, transform func(*kgo.Record) []byte, options ...kgo.Opt,
-) {
-	options = append(c.kafkaOptions(options...), kgo.WithContext(ctx), kgo.TransactionalID("pipeline"),
-		kgo.ConsumerGroup("pipeline"), kgo.InstanceID("only"), kgo.ConsumeTopics("in"),
-		kgo.FetchMaxWait(50*time.Millisecond))
-	for ctx.Err() == nil { // a session that has failed cannot continue
-		s, err := kgo.NewGroupTransactSession(options...)
-		if err != nil {
-			panic(err)
-		}
-		closeOnce := sync.OnceFunc(s.Close)
-		context.AfterFunc(ctx, closeOnce) // only that ends the wait for records that are in flight
-		for round := 0; err == nil && ctx.Err() == nil; round++ {
-			records := s.PollRecords(ctx, 20).Records()
-			if err = s.Begin(); err != nil {
-				break
-			}
-			var copies []*kgo.Record
-			for _, r := range records {
-				for _, topic := range []string{"left", "right"} {
-					copies = append(copies, &kgo.Record{Topic: topic, Partition: r.Partition, Value: transform(r)})
-				}
-			}
-			sent := s.ProduceSync(ctx, copies...).FirstErr() == nil
-			var committed bool
-			if committed, err = s.End(ctx, kgo.TransactionEndTry(sent && round%3 != 2)); committed {
-				commits.Add(1)
-			}
-		}
-		closeOnce()
-		c.t.Logf("the pipeline's session has ended: %v", err)
-	}
-}
-
 // testAllDisksLost deletes all disks while an exactly-once pipeline runs. Before, the bucket is flaky, leaders die,
 // base backups are made and deleted, and the nodes compact the offsets and forget aborted transactions.
 func testAllDisksLost(t *testing.T, s3 *seaweed.Server, prefix string) {
@@ -221,13 +181,6 @@ func testAllDisksLost(t *testing.T, s3 *seaweed.Server, prefix string) {
 	for i, offset := range checkPipeline(t, u.restore("--until", middle.Format(time.RFC3339Nano))) {
 		require.LessOrEqual(t, offset, least[i])
 	}
-}
-
-func errorUnless(ok bool, text string) error {
-	if ok {
-		return nil
-	}
-	return errors.New(text)
 }
 
 // committedOffsets returns the offsets of the pipeline's group, by partition.

@@ -5,6 +5,9 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"os"
+	"regexp"
+	"strconv"
 	"testing"
 	"time"
 
@@ -254,4 +257,36 @@ func (n *node) valuesBelow(end uint64) (values []string) {
 		values = append(values, string(rec.Value))
 	}
 	return values
+}
+
+// newDirectCluster starts three nodes without doors, which would distort measurements.
+func newDirectCluster(t *testing.T, flags ...string) *cluster {
+	t.Helper()
+	c := &cluster{t: t}
+	c.connect = c.connectPastDoors
+	for range 3 {
+		c.add(flags)
+	}
+	c.startAll("")
+	return c
+}
+
+var anonymousMemory = regexp.MustCompile(`RssAnon:\s+(\d+) kB`)
+
+// memory returns the anonymous memory of a node in bytes, or an error if it has died.
+func (n *node) memory() (int64, error) {
+	b, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", n.Cmd.Process.Pid))
+	found := anonymousMemory.FindSubmatch(b)
+	if found == nil {
+		return 0, fmt.Errorf("node %d has died", n.ID)
+	}
+	kib, err := strconv.ParseInt(string(found[1]), 10, 64)
+	return kib << 10, err
+}
+
+func errorUnless(ok bool, text string) error {
+	if ok {
+		return nil
+	}
+	return errors.New(text)
 }

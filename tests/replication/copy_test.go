@@ -67,18 +67,6 @@ func (f *flood) rate(do func()) (rate float64, took time.Duration) {
 	return float64(f.acked.Load()-before) / took.Seconds(), took
 }
 
-// newDirectCluster starts three nodes without doors, which would distort measurements.
-func newDirectCluster(t *testing.T, flags ...string) *cluster {
-	t.Helper()
-	c := &cluster{t: t}
-	c.connect = c.connectPastDoors
-	for range 3 {
-		c.add(flags)
-	}
-	c.startAll("")
-	return c
-}
-
 // TestCopyRate compares the rate at which a wiped node copies a cleaned log with that of cp, while clients append, and
 // how much that slows down the clients.
 func TestCopyRate(t *testing.T) {

@@ -8,9 +8,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
-	"strconv"
 	"strings"
 	"sync"
 	"testing"
@@ -115,19 +113,6 @@ func (s *siege) leader() (led *node) {
 		return errors.New("no node leads")
 	})
 	return led
-}
-
-var anonymousMemory = regexp.MustCompile(`RssAnon:\s+(\d+) kB`)
-
-// memory returns the anonymous memory of a node in bytes, or an error if it has died.
-func (n *node) memory() (int64, error) {
-	b, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", n.Cmd.Process.Pid))
-	found := anonymousMemory.FindSubmatch(b)
-	if found == nil {
-		return 0, fmt.Errorf("node %d has died", n.ID)
-	}
-	kib, err := strconv.ParseInt(string(found[1]), 10, 64)
-	return kib << 10, err
 }
 
 // withstand runs an attack, and checks the three promises: no node dies or panics, memory stays bounded, and the

@@ -1,4 +1,4 @@
-//go:build faults
+//go:build buckets
 
 package replication
 
@@ -11,7 +11,6 @@ import (
 	"fmt"
 	"io"
 	"math/rand/v2"
-	"net"
 	"net/http"
 	"os/exec"
 	"slices"
@@ -37,33 +36,6 @@ import (
 
 // tierAtOnce are the settings of a topic whose records leave the disks as soon as they can.
 var tierAtOnce = client.Settings{"remote.storage.enable": "true", "local.retention.ms": "0", "segment.bytes": "1048576"}
-
-// kafka returns a client of Kafka's protocol that sends each record to its partition, without compression, and reads
-// committed records.
-func (c *cluster) kafka(options ...kgo.Opt) *kgo.Client {
-	k, err := kgo.NewClient(c.kafkaOptions(options...)...)
-	require.NoError(c.t, err)
-	c.t.Cleanup(k.Close)
-	return k
-}
-
-// kafkaOptions returns the options of a franz-go client that knows all nodes, followed by more.
-func (c *cluster) kafkaOptions(more ...kgo.Opt) []kgo.Opt {
-	var addresses []string
-	for _, n := range c.nodes {
-		addresses = append(addresses, n.Address())
-	}
-	return append([]kgo.Opt{
-		kgo.SeedBrokers(addresses...), c.kafkaDialer(), kgo.MetadataMinAge(100 * time.Millisecond),
-		kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerBatchCompression(kgo.NoCompression()),
-		kgo.ProducerLinger(0), kgo.FetchIsolationLevel(kgo.ReadCommitted()),
-	}, more...)
-}
-
-// kafkaDialer makes a franz-go client connect in the same way as the cluster's other clients.
-func (c *cluster) kafkaDialer() kgo.Opt {
-	return kgo.Dialer(func(ctx context.Context, _, address string) (net.Conn, error) { return c.connect(ctx, address) })
-}
 
 // counted is a topic whose records have 1,000 bytes, and begin with their partition and offset.
 type counted struct {

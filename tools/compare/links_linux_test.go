@@ -1,4 +1,4 @@
-//go:build faults
+//go:build buckets
 
 package main
 
