@@ -182,14 +182,17 @@ func (n *Node) freeSpace() (space core.FreeSpace, segmentBytes int64) {
 	return core.SpaceForNone, segment
 }
 
-// preallocatedBytes returns how much the log can append without taking any of the disk's free space.
+// preallocatedBytes returns how much of the log's preallocated files the reserved (internal) topics may fill when the
+// disk is full.
 func preallocatedBytes(log storage.Metrics, freeBytes int64) int64 {
 	restOfActiveSegment := log.UnusedBytes
 	nextSegmentFile := log.PreparedBytes
-	// The next segment's file counts only if another program has taken the reserve. Otherwise, using the file would make
-	// the log preallocate another one from the space that the cleaner needs, and a node whose segments end earlier than
-	// the quorum's could fail. The log itself leaves about one segment free, apart from the cleaner's temporary copy.
-	if freeBytes+log.CleaningBytes >= nextSegmentFile/2 {
+	// The cleaner's copy of a segment is temporary, and the index files of the last segment take a little space too.
+	lastingFreeBytes := freeBytes + log.CleaningBytes
+	marginForIndexes := nextSegmentFile / 8
+	if lastingFreeBytes+marginForIndexes >= nextSegmentFile {
+		// That file does not count, because using it could make the log preallocate another one from the cleaner's
+		// space. A node that starts its segments earlier than the quorum would then have no room for its next one.
 		return restOfActiveSegment
 	}
 	return restOfActiveSegment + nextSegmentFile

@@ -166,6 +166,7 @@ func TestCommitsLeaveThePreparedFile(t *testing.T) {
 	}
 	require.Equal(t, core.SpaceForNone, spaceWith(segment*5/4))
 	require.Equal(t, core.SpaceForNone, spaceWith(segment-8192), "the last segment has brought its index files")
+	require.Equal(t, core.SpaceForReserved, spaceWith(segment*3/4), "another program has taken some of the reserve")
 	require.Equal(t, core.SpaceForReserved, spaceWith(0), "another program has filled the disk")
 
 	// The cleaner's copy of a segment takes free space for a while, which must not look like another program.

@@ -26,8 +26,8 @@ type Metrics struct {
 	// UnusedBytes is the free space in the active segment, and PreparedBytes the size of the next segment's file, or 0.
 	// The disk has allocated both already.
 	UnusedBytes, PreparedBytes int64
-	// CleaningBytes is the size of the entries that Clean has copied so far. They take disk space twice, until Clean
-	// has released the old segments, or has failed.
+	// CleaningBytes is the size of the entries that running calls of Clean have copied, and that therefore take disk
+	// space twice. It does not include old segments that only a lease or a snapshot still holds.
 	CleaningBytes int64
 
 	Groups  uint64 // writes; concurrent appends share one
