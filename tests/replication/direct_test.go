@@ -54,7 +54,7 @@ func testDirectLikeLocal(t *testing.T, s3 *seaweed.Server, prefix string) {
 	require.NoError(t, u.dial().CreateTopics(t.Context(), 3, "local"))
 	k := u.kafka(kgo.TransactionalID("both"), kgo.ManualFlushing())
 	began, committed := time.Now().Add(-time.Hour).UnixMilli(), 0
-	const rounds, each = 8, 60
+	const rounds, each = 9, 60
 	for round := range rounds {
 		require.NoError(t, k.BeginTransaction())
 		failed := kgo.AbortingFirstErrPromise(k)
@@ -69,7 +69,9 @@ func testDirectLikeLocal(t *testing.T, s3 *seaweed.Server, prefix string) {
 		}
 		require.NoError(t, k.Flush(t.Context()))
 		require.NoError(t, failed.Err())
-		commit := round%4 != 1
+		// A search by time finds aborted records until the cleaner removes them, which can happen at any moment. So
+		// these rounds are in the middle of their partitions, where none of the searches below ends.
+		commit := round != 4 && round != 5
 		require.NoError(t, k.EndTransaction(t.Context(), kgo.TransactionEndTry(commit)))
 		if commit {
 			committed += each
@@ -93,7 +95,7 @@ func testDirectLikeLocal(t *testing.T, s3 *seaweed.Server, prefix string) {
 		require.Regexp(t, `the same: |in direc|storage +direct`, r.Stdout)
 	}
 
-	times := []int64{0, began + 215, began + 633, began + 100*rounds}
+	times := []int64{0, began + 115, began + 633, began + 100*rounds}
 	want := u.readEverywhere(wiped, "local", committed, times)
 	s3.SetFaults(flaky)
 	got := u.readEverywhere(wiped, "direct", committed, times)
