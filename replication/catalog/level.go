@@ -18,8 +18,12 @@ const StandbyLevel Level = 2
 // DirectLevel is the format level that a cluster needs in order to have direct topics.
 const DirectLevel Level = 3
 
+// SafeDefaultsLevel is the format level from which the nodes apply the safer defaults that they must all agree on, and
+// write the records that these need.
+const SafeDefaultsLevel Level = 4
+
 // latestLevel is the highest real format level. It equals [MaxLevel], except with the build tag nextlevel.
-const latestLevel = DirectLevel
+const latestLevel = SafeDefaultsLevel
 
 var (
 	// ErrNewerFormat is wrapped by errors about a log that this program cannot read. The log is not damaged.
