@@ -196,6 +196,8 @@ type Options struct {
 	ScrubInterval time.Duration
 	// ScrubRate limits the bytes per second that a scrub reads. Default: DefaultScrubRate.
 	ScrubRate int64
+	// AllowAnonymous serves clients from public addresses although the cluster has no users.
+	AllowAnonymous bool
 	// OIDC configures single sign-on. With an issuer, clients must authenticate from the start.
 	OIDC OIDCOptions
 }

@@ -109,6 +109,8 @@ func (d *longDuration) Set(text string) error {
 	return err
 }
 
+const allowAnonymousUsage = "serve clients from public addresses although the cluster has no users"
+
 // flags declares the flags in the order of --help and of docs/reference/flags-server.md.
 func (c *config) flags(f *pflag.FlagSet) {
 	f.SortFlags = false
@@ -139,6 +141,7 @@ func (c *config) flags(f *pflag.FlagSet) {
 	f.StringVar(&c.adminPasswordFile, "admin-password-file", "",
 		"`file` with the password of the first user; clients must authenticate from the start")
 	f.StringVar(&c.adminUser, "admin-user", defaultAdmin, "`name` of the first user, an administrator")
+	f.BoolVar(&c.member.Server.AllowAnonymous, "allow-anonymous", false, allowAnonymousUsage)
 	f.StringSliceVar(&c.protocols, "protocols", []string{"zue", "http", "kafka"},
 		"`protocols` that the port serves: zue, and optionally http and kafka")
 	f.BoolVar(&c.autoCreate, "auto-create-topics", true, "create topics when Kafka clients first use them")
@@ -296,6 +299,8 @@ func describeInvalid(flag *pflag.Flag, err error) string {
 		return "must be a size, such as 64MiB"
 	case flag.Value.Type() == "duration":
 		return "must be a duration, such as 24h"
+	case flag.Value.Type() == "bool":
+		return "must be true or false"
 	}
 	return "must be a whole number"
 }

@@ -48,6 +48,7 @@ type dev struct {
 	logLevel string
 	useTLS   bool
 	withDemo bool
+	serving  server.Options
 
 	tls    server.TLSOptions
 	client client.Options
@@ -98,6 +99,7 @@ cluster is ready, and ends when the process that has started it ends. See docs/s
 	f.StringVar(&d.options.Listen, "listen", "", "`address` to listen on; 0.0.0.0 listens on all (default 127.0.0.1)")
 	f.StringVar(&d.options.Advertise, "advertise", "",
 		"`host` at which clients reach the nodes (default 127.0.0.1, or the one address of --listen)")
+	f.BoolVar(&d.serving.AllowAnonymous, "allow-anonymous", false, allowAnonymousUsage)
 	f.StringVar(&d.options.Dir, "dir", "", "`directory` for cluster.conf and the data (default a temporary one)")
 	f.BoolVar(&d.useTLS, "tls", false, "require TLS, with certificates from a throwaway certificate authority")
 	f.StringVar(&d.sync, "sync", "always",
@@ -245,7 +247,11 @@ func (d *dev) start(ctx context.Context) error {
 		}
 	}
 	for _, n := range d.cluster.Nodes {
-		options := server.MemberOptions{TLS: d.tls, Storage: storage.Options{Sync: d.policy, Logger: d.logger}}
+		options := server.MemberOptions{
+			TLS:     d.tls,
+			Storage: storage.Options{Sync: d.policy, Logger: d.logger},
+			Server:  d.serving,
+		}
 		if err := n.Start(options); err != nil {
 			return err
 		}
