@@ -21,7 +21,8 @@ import (
 // such a file behind, it is listed like an object.
 const Unfinished = ".unfinished-"
 
-// Dir is a [Bucket] in a directory, with a file for each object.
+// Dir is a [Bucket] in a directory, with a file for each object. While the directory's volume is not mounted, all
+// requests fail: see [vfs.CheckMounted].
 type Dir struct {
 	// Path is the directory. Put creates it if necessary.
 	Path string
@@ -34,13 +35,19 @@ func (d Dir) String() string { return d.Path }
 
 func (d Dir) file(key string) string { return filepath.Join(d.Path, filepath.FromSlash(key)) }
 
+// check returns the reason why a request must not begin, if there is one.
+func (d Dir) check(ctx context.Context) error { return cmp.Or(ctx.Err(), vfs.CheckMounted(d.Path)) }
+
 // Put implements [Bucket].
 func (d Dir) Put(ctx context.Context, key string, _ int64, write func(io.Writer) error) error {
 	path, mode := d.file(key), fs.FileMode(0o644)
 	if d.Private {
 		mode = 0o600
 	}
-	if err := cmp.Or(ctx.Err(), vfs.OS{}.MkdirAll(filepath.Dir(path))); err != nil {
+	if err := d.check(ctx); err != nil {
+		return err
+	}
+	if err := (vfs.OS{}).MkdirAll(filepath.Dir(path)); err != nil {
 		return err
 	}
 	f, err := os.OpenFile(path+Unfinished+rand.Text(), os.O_WRONLY|os.O_CREATE|os.O_EXCL, mode)
@@ -75,7 +82,7 @@ func (w fileWriter) Write(data []byte) (int, error) {
 
 // Get implements [Bucket].
 func (d Dir) Get(ctx context.Context, key string, offset, length int64) (io.ReadCloser, error) {
-	if err := ctx.Err(); err != nil {
+	if err := d.check(ctx); err != nil {
 		return nil, err
 	}
 	f, err := os.Open(d.file(key))
@@ -93,6 +100,9 @@ func (d Dir) Get(ctx context.Context, key string, offset, length int64) (io.Read
 
 // List implements [Bucket].
 func (d Dir) List(ctx context.Context, dir, after string) (objects []Object, err error) {
+	if err := d.check(ctx); err != nil {
+		return nil, err
+	}
 	err = fs.WalkDir(os.DirFS(d.Path), dir, func(key string, e fs.DirEntry, err error) error {
 		var info fs.FileInfo
 		if err == nil && !e.IsDir() && key > after && key != dir {
@@ -115,6 +125,9 @@ func (d Dir) List(ctx context.Context, dir, after string) (objects []Object, err
 
 // ListFolders implements [FolderLister].
 func (d Dir) ListFolders(ctx context.Context, dir string) (names []string, err error) {
+	if err := d.check(ctx); err != nil {
+		return nil, err
+	}
 	entries, err := os.ReadDir(d.file(dir))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
@@ -129,6 +142,9 @@ func (d Dir) ListFolders(ctx context.Context, dir string) (names []string, err e
 
 // Delete implements [Bucket]. It also removes directories that become empty, except those right below Path.
 func (d Dir) Delete(ctx context.Context, keys []string) error {
+	if err := d.check(ctx); err != nil {
+		return err
+	}
 	dirs := map[string]bool{} // true if it is not right below Path
 	for _, key := range keys {
 		err := os.Remove(d.file(key))
