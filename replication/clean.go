@@ -10,6 +10,7 @@ import (
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/cleaner"
 	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/replication/partition"
 	"github.com/zue-log/zue/storage"
 )
 
@@ -119,6 +120,7 @@ func (n *Node) expire(ctx context.Context) error {
 	}
 	// Append the new log start offsets, except for partitions that use a disputed default.
 	for part := range slices.Chunk(expiry.Permitted(n.catalog, starts), catalog.MaxStarts) {
+		partition.Reader{Log: n.log, Catalog: n.catalog}.LocateRemovals(part)
 		// If it fails, the next call finds the same records again.
 		_ = n.Append(ctx, core.NewControl(catalog.AdvanceLogStarts(expiry.SettingsVersion, part...)))
 	}

@@ -4,6 +4,7 @@ import (
 	"encoding/base64"
 	"encoding/binary"
 	"fmt"
+	"hash/crc32"
 	"math/rand/v2"
 	"net/http"
 	"net/url"
@@ -18,6 +19,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/storage"
 )
@@ -279,8 +281,8 @@ func TestAPICursorAfterRemovals(t *testing.T) {
 	require.Contains(t, a.want(http.StatusConflict, "GET "+records+"?cursor="+end, ""), "created again")
 }
 
-// A node that has cleaned aborted records away finds lower offsets for a point than another node. Its cursors are valid
-// there, too.
+// A cursor from before format level 4 has a sum of offsets. A node that has cleaned aborted records away finds lower
+// offsets for a point than another node. Its cursors are valid there, too.
 func TestAPICursorAfterAbortedRecords(t *testing.T) {
 	t.Parallel()
 	addr, _, _ := start(t, storage.Options{})
@@ -297,9 +299,12 @@ func TestAPICursorAfterAbortedRecords(t *testing.T) {
 	const path = "/v1/records?topics=t,default"
 	cursor, err := base64.RawURLEncoding.DecodeString(a.page(path + "&limit=2").Cursor)
 	require.NoError(t, err)
-	require.EqualValues(t, 12, binary.BigEndian.Uint64(cursor[8:]),
-		"the sum of the offsets: see docs/internals/http.md")
-	for sum, status := range map[uint64]int{2: http.StatusOK, 1: http.StatusConflict} {
+	var summed []byte // see docs/internals/http.md
+	for _, topic := range newPeer(t, addr).topics(api.TopicLookup{Names: []string{"default", "t"}}).Topics {
+		summed = binary.BigEndian.AppendUint32(summed, topic.Partitions[0].Number)
+	}
+	binary.BigEndian.PutUint32(cursor[20:], crc32.ChecksumIEEE(summed))
+	for sum, status := range map[uint64]int{12: http.StatusOK, 2: http.StatusOK, 1: http.StatusConflict} {
 		binary.BigEndian.PutUint64(cursor[8:], sum)
 		a.want(status, "GET "+path+"&cursor="+base64.RawURLEncoding.EncodeToString(cursor), "")
 	}

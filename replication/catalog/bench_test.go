@@ -53,7 +53,7 @@ func TestMemory(t *testing.T) {
 	before = heap()
 	var starts []Start
 	for i := range uint32(topics) {
-		starts = append(starts, Start{i, 1})
+		starts = append(starts, Start{Partition: i, Offset: 1})
 	}
 	applyControl(t, c, EncodeStarts(starts))
 	starts = nil

@@ -86,7 +86,8 @@ type tables struct {
 	log              logTable   // how far the log has been read and applied
 	clock            clockTable // when entries were appended, and how far nodes may clean
 	topics           topicTable
-	objects          objectTable // objects in tiered storage
+	removals         removalTable // the newest record that each partition has lost to retention or a trim
+	objects          objectTable  // objects in tiered storage
 	transactions     transactionTable
 	producers        producerTable
 	bucket           bucketTable    // which leaders have written to the backup bucket
@@ -124,6 +125,7 @@ func New(maxPartitions int, defaults Policy) *Catalog {
 		limit:    partitionLimit{maxPartitions: maxPartitions},
 		policies: newPolicies(defaults),
 	}
+	c.removals = removalTable{topics: &c.topics}
 	c.objects = objectTable{log: &c.log, topics: &c.topics}
 	c.transactions = transactionTable{topics: &c.topics, waiters: &c.waiters}
 	c.producers = producerTable{
@@ -134,7 +136,7 @@ func New(maxPartitions int, defaults Policy) *Catalog {
 		maxPairs:     MaxProducers,
 	}
 	c.all = []table{
-		&c.log, &c.clock, &c.topics, &c.objects, &c.transactions, &c.producers, &c.bucket,
+		&c.log, &c.clock, &c.topics, &c.removals, &c.objects, &c.transactions, &c.producers, &c.bucket,
 		&c.promotions, &c.defaultRetention, &c.terms, &c.generation,
 	}
 

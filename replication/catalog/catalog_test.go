@@ -301,7 +301,7 @@ func TestReaders(t *testing.T) {
 		c.Commit(e.Index)
 		change(t, c, changeOf(Alter, name, 0, []SettingValue{set(RetentionBytes, fmt.Sprint(i))}))
 		applyControl(t, c, ClockEntry{Latest: int64(i)}.Encode())
-		applyControl(t, c, EncodeStarts([]Start{{0, uint64(i)}}))
+		applyControl(t, c, EncodeStarts([]Start{{Partition: 0, Offset: uint64(i)}}))
 		change(t, c, changeOf(Delete, name, 0, nil))
 		c.AdvanceRatePeriod(time.Now().Add(time.Duration(i) * loadPeriod))
 	}
@@ -334,20 +334,20 @@ func TestMoveStarts(t *testing.T) {
 	c := New(20, DefaultPolicy)
 	change(t, c, changeOf(Create, "a", 1, nil), changeOf(Create, "b", 1, nil))
 	c.Commit(appendTo(t, c, 1, 2).Index)
-	starts := []Start{{2, 1}, {1, 1}}
+	starts := []Start{{Partition: 2, Offset: 1}, {Partition: 1, Offset: 1}}
 	expired := AdvanceLogStarts(c.Reader().AppliedSettingsIndex()+1, starts...)
 	change(t, c, changeOf(Delete, "a", 0, nil))
 
 	_, err := c.Encode(AdvanceLogStarts(0, starts...), Leader{})
 	require.ErrorIs(t, err, ErrUnknown)
-	_, err = c.Encode(AdvanceLogStarts(0, Start{2, 2}), Leader{})
+	_, err = c.Encode(AdvanceLogStarts(0, Start{Partition: 2, Offset: 2}), Leader{})
 	require.ErrorAs(t, err, new(*storage.OffsetError))
 	body, err := c.Encode(expired, Leader{})
 	require.NoError(t, err)
 	applyControl(t, c, body)
 	_, start, _ := c.Reader().Policy(2)
 	require.EqualValues(t, 1, start)
-	require.Equal(t, []Start{{2, 1}, {1, 1}}, starts, "the caller's slice is not sorted")
+	require.Equal(t, []Start{{Partition: 2, Offset: 1}, {Partition: 1, Offset: 1}}, starts, "the caller's slice is not sorted")
 
 	change(t, c, changeOf(Alter, "b", 0, []SettingValue{set(RetentionMillis, "5")}))
 	_, err = c.Encode(expired, Leader{})

@@ -98,8 +98,9 @@ func TestGolden(t *testing.T) {
 		"transactions": goldenTransactions().take(2, 1000), "forget": aborted.EncodeForgetAborts(200), "objects": goldenObjects(), "garbage-collection": encodeGC(150),
 		"bucket": goldenBucketState.appendTo([]byte{controlBucket}), "promoted_part": promoted.encode(), "default-retention": retention.Encode(), "term": term.Encode(),
 		"generation":  Generation{Current: 300, Incomplete: true}.appendTo([]byte{controlGeneration}),
+		"removals":    EncodeStarts([]Start{{Partition: 0, Offset: 400, GlobalEnd: 1000}, {Partition: 7, Offset: 250}}),
 		"direct_part": (&checkpointPart{level: DirectLevel, generation: Generation{Current: 300}}).encode(),
-		"level":       EncodeLevel(2), "id": New(1, DefaultPolicy).producers.encodeID(300), "clock-entry": goldenClockEntry.Encode(), "starts": EncodeStarts([]Start{{7, 200}, {0, 400}, {7, 250}})} {
+		"level":       EncodeLevel(2), "id": New(1, DefaultPolicy).producers.encodeID(300), "clock-entry": goldenClockEntry.Encode(), "starts": EncodeStarts([]Start{{Partition: 7, Offset: 200}, {Partition: 0, Offset: 400}, {Partition: 7, Offset: 250}})} {
 		require.True(t, IsControl(body))
 		path := filepath.Join("testdata", "golden", name+".hex")
 		if *update {
@@ -214,10 +215,10 @@ func FuzzParseClockEntry(f *testing.F) {
 }
 
 func FuzzParseStarts(f *testing.F) {
-	f.Add(EncodeStarts([]Start{{0, 400}, {7, 250}})[1:])
+	f.Add(EncodeStarts([]Start{{Partition: 0, Offset: 400}, {Partition: 7, Offset: 250}})[1:])
 	f.Fuzz(func(t *testing.T, body []byte) {
 		body = append([]byte{controlStarts}, body...)
-		if starts, err := parseStarts(body); err != nil {
+		if starts, _, err := parseStarts(&entry{Body: body}); err != nil {
 			require.ErrorIs(t, err, ErrMalformed)
 		} else {
 			require.Equal(t, body, EncodeStarts(starts), "there is only one encoding")
@@ -233,7 +234,7 @@ func fuzzed(t testing.TB) (whole, part *Catalog) {
 	part.Reset(storage.Position{Index: 2, Offset: 4})
 	for _, body := range [][]byte{
 		ClockEntry{Earliest: 900, Latest: 1000, Grant: watermark.Grant{CleanableUpTo: 2, TombstoneLimit: watermark.NewPerTopic(1)}}.Encode(),
-		EncodeStarts([]Start{{2, 1}}),
+		EncodeStarts([]Start{{Partition: 2, Offset: 1}}),
 	} {
 		applyControl(t, whole, body)
 		applyControl(t, part, body)
@@ -261,7 +262,7 @@ func FuzzAdd(f *testing.F) {
 	f.Add(goldenTransactions().take(2, 1000), body)
 	f.Add(appendObject([]byte{controlObjects}, objectOf(2, 0, 1)), encodeGC(2))
 	f.Add([]byte{controlForgetAborts, 1}, tableOf(whole, placed{2, markerBatch(Marker{Begin, 3, 1})}))
-	f.Add(ClockEntry{Earliest: 2000, Latest: 2000, Grant: watermark.Grant{CleanableUpTo: 2, TombstoneLimit: watermark.NewPerTopic(1)}}.Encode(), EncodeStarts([]Start{{1, 1}, {2, 9}}))
+	f.Add(ClockEntry{Earliest: 2000, Latest: 2000, Grant: watermark.Grant{CleanableUpTo: 2, TombstoneLimit: watermark.NewPerTopic(1)}}.Encode(), EncodeStarts([]Start{{Partition: 1, Offset: 1}, {Partition: 2, Offset: 9}}))
 	f.Fuzz(func(t *testing.T, one, two []byte) {
 		whole, part := fuzzed(t)
 		for _, c := range []*Catalog{whole, part} {

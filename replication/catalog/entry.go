@@ -45,8 +45,9 @@ type entry struct {
 	sawAllEarlierParts bool // it is a part of a checkpoint whose earlier parts the catalog has seen
 	finishesLoading    bool // it is the part with which the catalog finishes loading
 
-	// The topic table sets this one.
-	deletedPartitions map[uint32]uint32 // the partitionNameHash of each partition that the entry deletes
+	// The topic table sets these.
+	removals          map[uint32]Removal // by partition
+	deletedPartitions map[uint32]uint32  // the partitionNameHash of each partition that the entry deletes
 
 	// changesMetadata says that the entry has an effect other than appending batches. All tables commit such an entry
 	// before any of them commits a later one, so the result does not depend on how many entries a node commits at once.

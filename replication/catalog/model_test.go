@@ -346,7 +346,7 @@ func (h *history) newSettings() (changes []SettingValue) {
 func (h *history) appendStarts() {
 	var starts []Start
 	for range 1 + h.rng.IntN(4) {
-		starts = append(starts, Start{uint32(h.rng.IntN(12)), h.rng.Uint64N(20)})
+		starts = append(starts, Start{Partition: uint32(h.rng.IntN(12)), Offset: h.rng.Uint64N(20)})
 	}
 	h.append(storage.KindControl, EncodeStarts(starts), 0, func(m *model) {
 		for _, s := range starts {

@@ -93,7 +93,7 @@ func TestCheckpointBetweenObjects(t *testing.T) {
 		step := func() {
 			switch p := 1 + rng.Uint32N(2); rng.IntN(6) {
 			case 0:
-				log = append(log, propose(t, led, EncodeStarts([]Start{{p, rng.Uint64N(ends[p] + 1)}})))
+				log = append(log, propose(t, led, EncodeStarts([]Start{{Partition: p, Offset: rng.Uint64N(ends[p] + 1)}})))
 			case 1:
 				log = append(log, propose(t, led, encodeGC(led.NextIndex()-1)))
 			case 2:
@@ -162,7 +162,7 @@ func FuzzAddObjects(f *testing.F) {
 func TestTruncatedGarbageCollectionHasNoEffect(t *testing.T) {
 	c := tieredCatalog(t)
 	proposeObject(t, c, 1, 0, 1)
-	applyControl(t, c, EncodeStarts([]Start{{1, 1}}))
+	applyControl(t, c, EncodeStarts([]Start{{Partition: 1, Offset: 1}}))
 	applyControl(t, c, encodeGC(0))
 	forgets := encodeGC(c.Reader().AppliedIndex())
 	c.Truncate(propose(t, c, forgets).Index)

@@ -88,7 +88,7 @@ func TestSalvageUsesNoOffsetTwice(t *testing.T) {
 	o.change(Create, "b", 1)
 	o.record(1)
 	lost := o.record(1)
-	o.add(storage.KindControl, EncodeStarts([]Start{{1, 1}}))
+	o.add(storage.KindControl, EncodeStarts([]Start{{Partition: 1, Offset: 1}}))
 	o.record(1)
 	o.record(2)
 

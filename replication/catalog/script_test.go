@@ -45,8 +45,10 @@ func (s *scripted) commands() script.Commands {
 		"delete":  func(a args) any { return s.change(Change{Op: Delete}, a.Word(0), a.Words[1:]) },
 		"append":  func(a args) any { appendTo(s.t, s.c, partition(a)); return s.commit() },
 		"gap":     func(a args) any { return describe(nil, addAt(s.c, a.Number(0))) }, // appends to partition 1 at an offset
-		"trim":    func(a args) any { return s.propose(AdvanceLogStarts(0, Start{partition(a), a.Number(1)})) },
-		"gc":      func(a args) any { return s.propose(CollectGarbage(a.Number(0))) },
+		"trim": func(a args) any {
+			return s.propose(AdvanceLogStarts(0, Start{Partition: partition(a), Offset: a.Number(1)}))
+		},
+		"gc": func(a args) any { return s.propose(CollectGarbage(a.Number(0))) },
 		"object": func(a args) any { // partition, first offset, end
 			o := objectOf(partition(a), a.Number(1), a.Number(2))
 			s.objects = append(s.objects, o.TieredID)

@@ -18,14 +18,21 @@ import (
 type Start struct {
 	Partition uint32
 	Offset    uint64
+	// GlobalEnd is only for a new log start offset. It is the global offset after the last readable record that the new
+	// offset removes, or 0 if it removes none: see [Removal].
+	GlobalEnd uint64
 }
 
+// UnknownGlobalEnd is the GlobalEnd of a [Start] whose removed records could be anywhere in the log.
+const UnknownGlobalEnd = maxOffset
+
 // MaxStarts is the number of log start offsets that are guaranteed to fit into one log entry.
-const MaxStarts = (storage.MaxEntryBytes - 1) / (binary.MaxVarintLen32 + binary.MaxVarintLen64)
+const MaxStarts = (storage.MaxEntryBytes - 1) / (binary.MaxVarintLen32 + 2*binary.MaxVarintLen64 + 1)
 
 // EncodeStarts returns the body of a control entry that advances log start offsets, or nil if starts is empty. When the
 // entry is applied, an offset below the current log start offset has no effect, one beyond the partition's end offset
-// counts as the end offset, and partitions that do not exist are ignored.
+// counts as the end offset, and partitions that do not exist are ignored. If any GlobalEnd is set, the entry needs
+// [SafeDefaultsLevel].
 func EncodeStarts(starts []Start) []byte {
 	if len(starts) == 0 {
 		return nil
@@ -37,43 +44,65 @@ func EncodeStarts(starts []Start) []byte {
 	})
 	starts = slices.CompactFunc(starts, func(a, b Start) bool { return a.Partition == b.Partition })
 	body := []byte{controlStarts}
+	if slices.ContainsFunc(starts, func(s Start) bool { return s.GlobalEnd > 0 }) {
+		body[0] = controlRemovals
+	}
 	for _, s := range starts {
 		body = field.AppendUvarints(body, uint64(s.Partition), min(s.Offset, maxOffset))
+		if body[0] == controlRemovals {
+			const thisEntry = 0
+			body = field.AppendUvarints(body, s.GlobalEnd, thisEntry)
+		}
 	}
 	return body
 }
 
-// parseStarts decodes a control entry that advances log start offsets.
-func parseStarts(body []byte) (starts []Start, err error) {
-	d := field.NewReader(body[1:])
+// parseStarts decodes a control entry that advances log start offsets, and the removals in it, by partition.
+func parseStarts(e *entry) (starts []Start, removals map[uint32]Removal, err error) {
+	d := field.NewReader(e.Body[1:])
+	removals = map[uint32]Removal{}
 	for d.Len() > 0 {
-		s := Start{uint32(d.UvarintUpTo(math.MaxUint32)), d.UvarintUpTo(maxOffset)}
+		s := Start{Partition: uint32(d.UvarintUpTo(math.MaxUint32)), Offset: d.UvarintUpTo(maxOffset)}
 		if len(starts) > 0 && s.Partition <= starts[len(starts)-1].Partition {
 			d.Fail("partitions are not in order")
 		}
 		starts = append(starts, s)
+		if e.Body[0] != controlRemovals {
+			continue
+		}
+		globalEnd := d.UvarintUpTo(maxOffset)
+		index := cmp.Or(d.UvarintUpTo(e.Index), e.Index)
+		if globalEnd == UnknownGlobalEnd {
+			globalEnd = e.globalOffset
+		}
+		if globalEnd > 0 {
+			removals[s.Partition] = Removal{globalEnd, index}
+		}
 	}
 	if d.Failed() || len(starts) == 0 {
-		return nil, fmt.Errorf("%w: log start offsets", ErrMalformed)
+		return nil, nil, fmt.Errorf("%w: log start offsets", ErrMalformed)
 	}
-	return starts, nil
+	return starts, removals, nil
 }
 
 // addStarts queues the new log start offsets in a control entry until the entry is committed.
 func (t *topicTable) addStarts(e *entry) error {
-	starts, err := parseStarts(e.Body)
+	starts, removals, err := parseStarts(e)
 	if err != nil {
 		return err
 	}
 	known := starts[:0]
 	for _, s := range starts {
 		// Skip an unknown partition. Either it was deleted, or the catalog is still loading, and will get its start
-		// offset from the next snapshot of the metadata.
+		// offset from the next snapshot of the metadata. Its removal may have passed by then, so that is kept.
 		if p := t.get(s.Partition, inLatest); p != nil {
-			known = append(known, Start{s.Partition, min(s.Offset, p.latestEndOffset)})
+			known = append(known, Start{Partition: s.Partition, Offset: min(s.Offset, p.latestEndOffset)})
+		} else if !e.catalogLoading {
+			delete(removals, s.Partition)
 		}
 	}
 	t.edits.push(e, topicEdit{starts: known})
+	e.removals = removals
 	return nil
 }
 
@@ -108,7 +137,14 @@ func AdvanceLogStarts(settingsVersion uint64, starts ...Start) *Proposal {
 		} else if settingsVersion != c.SettingsIndex()+1 {
 			return nil, ErrSettingsChanged
 		}
-		return EncodeStarts(starts), nil
+		if c.log.state.committed.level >= SafeDefaultsLevel {
+			return EncodeStarts(starts), nil
+		}
+		plain := slices.Clone(starts)
+		for i := range plain {
+			plain[i].GlobalEnd = 0
+		}
+		return EncodeStarts(plain), nil
 	}}
 }
 

@@ -120,7 +120,7 @@ func (t *topicTable) add(e *entry) error {
 		return t.addBatches(e)
 	case controlChange: // creates, alters or deletes topics
 		return t.addChange(e)
-	case controlStarts: // advances log start offsets
+	case controlStarts, controlRemovals: // advances log start offsets
 		return t.addStarts(e)
 	case controlCheckpoint: // one part of a checkpoint, which is a snapshot of the metadata
 		return t.addPart(e)

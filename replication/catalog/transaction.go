@@ -374,7 +374,7 @@ type Transaction struct {
 func (t *openTransaction) describe() Transaction {
 	d := Transaction{Producer: t.producer}
 	for _, r := range t.ranges {
-		d.Starts = append(d.Starts, Start{r.partition, r.firstOffset})
+		d.Starts = append(d.Starts, Start{Partition: r.partition, Offset: r.firstOffset})
 	}
 	return d
 }

@@ -472,6 +472,7 @@ func (n *node) enforceRetention(expiry core.Expiry) {
 	// Skip partitions that use a default retention which a majority of the voters has not confirmed.
 	starts = expiry.Permitted(n.core.Catalog(), starts)
 	if len(starts) > 0 {
+		readpath.Reader{Log: n.log, Catalog: n.core.Catalog()}.LocateRemovals(starts)
 		n.append(core.NewControl(catalog.AdvanceLogStarts(expiry.SettingsVersion, starts...)), func(*core.Append) {})
 	}
 }

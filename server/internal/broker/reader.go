@@ -11,6 +11,7 @@ import (
 
 	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/net/api"
+	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/partition"
 	"github.com/zue-log/zue/server/internal/auth"
 	"github.com/zue-log/zue/server/internal/errcode"
@@ -35,13 +36,19 @@ type Cursor struct {
 	GlobalOffset uint64
 	// ReaderID is a checksum of the cluster id and the partitions, to reject a cursor from another reader.
 	ReaderID uint32
-	// SummedTopics is a checksum of the non-compacted topics, which change with cleanup.policy.
+	// SummedTopics is a checksum of the non-compacted topics, which change with cleanup.policy, or else notSummed.
 	SummedTopics uint32
-	// OffsetSum adds up the next offsets to read in these topics. It reveals that unread records may have been
-	// deleted. For example, a client stops at the offsets 5 and 7, so the sum is 12. Retention then moves the first
-	// partition's start to 8. The resumed read begins at 8 and 7, and finds that the sum has grown to 15.
-	OffsetSum uint64
+	// Check reveals that unread records were deleted. With notSummed, it is the index of the last [catalog.Removal] in
+	// the partitions when the read began.
+	//
+	// Below [catalog.SafeDefaultsLevel], the catalog has no removals, so Check adds up the next offsets to read in the
+	// non-compacted topics. For example, a client stops at the offsets 5 and 7, so the sum is 12. Retention then moves
+	// the first partition's start to 8. The resumed read begins at 8 and 7, and finds that the sum has grown to 15.
+	Check uint64
 }
+
+// notSummed marks a [Cursor] that relies on the catalog's removals.
+const notSummed = math.MaxUint32
 
 // Reader reads the committed records of several partitions in the order in which they were appended, forwards or
 // backwards from a cursor. It requires the read permission, and picks up partitions that are added to its topics. It
@@ -53,6 +60,9 @@ type Reader struct {
 	positions []readPosition // the current offset in each partition
 	cursor    Cursor
 	offsetSum uint64 // the sum of those offsets, without compacted topics; cursors use it to detect deletions
+
+	usesRemovals bool   // the catalog records removals, so the sum is needed only to resume at an older cursor
+	removedUpTo  uint64 // the removals up to this entry index happened before the read began, and are no loss
 
 	failOnDeletion bool  // the client expects every record after the cursor, so deleting unread ones is an error
 	deletionErr    error // that error, if a seek has detected such a deletion
@@ -84,13 +94,14 @@ func (c *Caller) NewReader(topics []string, partition int) (*Reader, error) {
 	if cluster == 0 || !c.broker.catalog.FullyLoaded() {
 		return nil, errBehind
 	}
-	r := &Reader{caller: c, partition: partition}
+	r := &Reader{caller: c, partition: partition, usesRemovals: c.broker.catalog.Level() >= catalog.SafeDefaultsLevel}
 	for _, name := range slices.Compact(slices.Sorted(slices.Values(topics))) {
 		if err := r.addTopic(name); err != nil {
 			return nil, err
 		}
 	}
 	r.setCursorChecksums(cluster)
+	r.acceptRemovals()
 	return r, nil
 }
 
@@ -188,7 +199,36 @@ func (r *Reader) addNewPartitions() (added bool, err error) {
 func (r *Reader) ref(p *readPosition) PartitionRef { return r.topics[p.topic].Partition(int(p.index)) }
 
 // Cursor returns the reader's position.
-func (r *Reader) Cursor() Cursor { return r.cursor }
+func (r *Reader) Cursor() Cursor {
+	c := r.cursor
+	if r.usesRemovals {
+		c.SummedTopics, c.Check = notSummed, r.removedUpTo
+	}
+	return c
+}
+
+// acceptRemovals makes the reader begin anew, so that it does not miss the records that have been removed so far.
+func (r *Reader) acceptRemovals() {
+	for i := range r.positions {
+		r.acceptRemoval(&r.positions[i])
+	}
+}
+
+func (r *Reader) acceptRemoval(p *readPosition) {
+	r.removedUpTo = max(r.removedUpTo, r.caller.broker.catalog.Removal(r.ref(p).number).Index)
+}
+
+// missesRecords reports whether a partition has lost a record after the cursor since the read began.
+func (r *Reader) missesRecords(p readPosition) bool {
+	number := r.ref(&p).number
+	removal := r.caller.broker.catalog.Removal(number)
+	if removal.Index <= r.removedUpTo || removal.GlobalEnd <= r.cursor.GlobalOffset {
+		return false
+	}
+	// GlobalEnd is too high if the leader could not locate the record. A record before the cursor disproves a loss.
+	usage, _ := r.caller.broker.catalog.Usage(number) // it is empty if the topic was just deleted
+	return p.offset <= usage.Start
+}
 
 // Remaining returns how many readable offsets lie before and after the cursor, summed over the reader's partitions. It
 // counts up to the last stable offsets.
@@ -246,10 +286,11 @@ func (r *Reader) seek(global uint64) error {
 			offset, err = r.caller.committedReader().OffsetAt(number, global, b.Start, b.End)
 		}
 		r.move(p, offset)
+		r.acceptRemoval(p)
 		return err
 	})
 	r.cursor.GlobalOffset = global
-	r.cursor.OffsetSum = r.offsetSum
+	r.cursor.Check = r.offsetSum
 	return err
 }
 
@@ -323,7 +364,7 @@ func (r *Reader) SeekOffset(offset uint64) error {
 		}
 		r.move(p, offset)
 		r.cursor.GlobalOffset = min(r.cursor.GlobalOffset, global)
-		r.cursor.OffsetSum = r.offsetSum
+		r.cursor.Check = r.offsetSum
 		return nil
 	})
 }
@@ -343,13 +384,20 @@ func (r *Reader) SeekCursor(c Cursor) error {
 		return err
 	}
 	r.failOnDeletion = true
+	if c.SummedTopics == notSummed {
+		r.usesRemovals, r.removedUpTo = true, c.Check
+		if slices.ContainsFunc(r.positions, r.missesRecords) {
+			r.deletionErr = errRemoved
+		}
+		return nil
+	}
 	// Unread records may have been deleted already, which the cursor's sum of offsets reveals. But the sum covers only
 	// non-compacted topics, so it is useless after a change of cleanup.policy.
 	if c.SummedTopics != r.cursor.SummedTopics {
 		return nil
 	}
-	r.cursor.OffsetSum = c.OffsetSum
-	return r.detectDeletedRecords(c.OffsetSum)
+	r.cursor.Check = c.Check
+	return r.detectDeletedRecords(c.Check)
 }
 
 // detectDeletedRecords makes the next read fail if unread records were deleted after the client received its cursor.
@@ -456,10 +504,13 @@ func (r *Reader) visitResponse(response []Fetched, visit Visit) (moved bool, err
 func (r *Reader) visitFetched(p *readPosition, fetched *Fetched, visit Visit) (more bool, err error) {
 	removed := errors.Is(fetched.Err, errcode.OutOfRange) && p.offset < fetched.Start
 	switch {
-	case removed && r.failOnDeletion && !r.topics[p.topic].compacted:
+	case removed && r.failOnDeletion && r.isLoss(p):
 		// Unread records were deleted, and the client expects every record after its cursor.
 		return false, errRemoved
 	case removed:
+		if !r.failOnDeletion {
+			r.acceptRemoval(p)
+		}
 		r.advance(p, fetched.Start, r.cursor.GlobalOffset) // skip to the log start offset
 		return true, nil
 	case fetched.Err != nil:
@@ -475,6 +526,14 @@ func (r *Reader) visitFetched(p *readPosition, fetched *Fetched, visit Visit) (m
 	}
 	err = r.skipTo(p, fetched.Ref.number, fetched.Next)
 	return err == nil, err
+}
+
+// isLoss reports whether the reader has missed records, given that the log start offset has passed its offset p.
+func (r *Reader) isLoss(p *readPosition) bool {
+	if r.usesRemovals {
+		return r.missesRecords(*p)
+	}
+	return !r.topics[p.topic].compacted
 }
 
 // skipTo advances the reader to an offset of a partition, past aborted or removed records. The reader's position in the
@@ -497,7 +556,7 @@ func (r *Reader) skipTo(p *readPosition, number uint32, offset uint64) error {
 func (r *Reader) advance(p *readPosition, offset, globalOffset uint64) {
 	r.move(p, offset)
 	r.cursor.GlobalOffset = max(r.cursor.GlobalOffset, globalOffset)
-	r.cursor.OffsetSum = max(r.cursor.OffsetSum, r.offsetSum)
+	r.cursor.Check = max(r.cursor.Check, r.offsetSum)
 }
 
 // visitBatch calls visit for each unread record of a batch, and advances the reader past it.

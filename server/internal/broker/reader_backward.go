@@ -46,8 +46,9 @@ func (r *Reader) Backward(deadline time.Time, visit Visit) error {
 	if err == nil {
 		err = r.mergeBackward(slices.SortedFunc(maps.Values(lastOf), compareGlobal), deadline, visit)
 	}
-	// With this sum of the partitions' offsets, a later read from the cursor can detect that records were deleted.
-	r.cursor.OffsetSum = r.offsetSum
+	// A later forward read from the cursor misses only the records that are deleted from now on.
+	r.cursor.Check = r.offsetSum
+	r.acceptRemovals()
 	return c.broker.Error(err)
 }
 

@@ -161,6 +161,7 @@ func (c *Caller) commitTrims(trims []*Trim) {
 	for i, t := range trims {
 		starts[i] = catalog.Start{Partition: t.number, Offset: t.Before}
 	}
+	c.committedReader().LocateRemovals(starts)
 	const anySettingsVersion = 0 // the entry applies even if topic settings change in the meantime
 	a := core.NewControl(catalog.AdvanceLogStarts(anySettingsVersion, starts...))
 	err := b.Node.Append(b.Limits.Aborted, a)

@@ -215,7 +215,7 @@ func (r *readRequest) cursor() broker.Cursor {
 func appendCursor(dst []byte, c broker.Cursor) []byte {
 	var b [24]byte
 	binary.BigEndian.PutUint64(b[0:], c.GlobalOffset)
-	binary.BigEndian.PutUint64(b[8:], c.OffsetSum)
+	binary.BigEndian.PutUint64(b[8:], c.Check)
 	binary.BigEndian.PutUint32(b[16:], c.ReaderID)
 	binary.BigEndian.PutUint32(b[20:], c.SummedTopics)
 	return base64.RawURLEncoding.AppendEncode(dst, b[:])
@@ -229,7 +229,7 @@ func parseCursor(text string) broker.Cursor {
 	// The fields are the position in the log, and three values that detect deleted records or a cursor from another
 	// read.
 	return broker.Cursor{
-		GlobalOffset: binary.BigEndian.Uint64(b[0:]), OffsetSum: binary.BigEndian.Uint64(b[8:]),
+		GlobalOffset: binary.BigEndian.Uint64(b[0:]), Check: binary.BigEndian.Uint64(b[8:]),
 		ReaderID: binary.BigEndian.Uint32(b[16:]), SummedTopics: binary.BigEndian.Uint32(b[20:]),
 	}
 }

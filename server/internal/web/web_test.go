@@ -152,7 +152,7 @@ func TestHealth(t *testing.T) {
 // Clients store cursors, so their text must not change.
 func TestCursorText(t *testing.T) {
 	const text = "AAAAAAAAAAEAAAAAAAABAv____8AAAAE"
-	c := broker.Cursor{GlobalOffset: 1, OffsetSum: 0x102, ReaderID: 0xffffffff, SummedTopics: 4}
+	c := broker.Cursor{GlobalOffset: 1, Check: 0x102, ReaderID: 0xffffffff, SummedTopics: 4}
 	require.Equal(t, text, string(appendCursor(nil, c)))
 	require.Equal(t, c, parseCursor(text))
 }
