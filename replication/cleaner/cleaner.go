@@ -160,9 +160,7 @@ func (c *Cleaner) tryRun() error {
 	if !c.watermarks.FullyLoaded {
 		return nil // the node is still loading its metadata
 	}
-	// A batch that has moved to tiered storage may be removed locally only when the log entry that records the upload
-	// is durable.
-	if c.watermarks.LastUploadIndex > c.log.DurableIndex() {
+	if c.waitsForSync() {
 		if err := c.log.Sync(); err != nil {
 			return err
 		}
@@ -173,6 +171,17 @@ func (c *Cleaner) tryRun() error {
 		return nil // the metadata is reloading, or a compaction must start over; a later call continues
 	}
 	return err
+}
+
+// waitsForSync reports whether cleaning depends on entries that are not durable yet. If appends are not synced and the
+// log is idle, nothing else would ever sync them.
+func (c *Cleaner) waitsForSync() bool {
+	durable := c.log.DurableIndex()
+	// A batch that has moved to tiered storage may be removed locally only when the record of its upload is durable.
+	waitsForUpload := c.watermarks.LastUploadIndex > durable
+	// A segment may be rewritten only when a checkpoint after it is durable.
+	waitsForCheckpoint := c.watermarks.CleanableUpTo > c.cleanableIndex() && c.watermarks.AppliedIndex > durable
+	return waitsForUpload || waitsForCheckpoint
 }
 
 // run performs one full cleaning cycle: it scans the segments, removes expired and deleted records, compacts topics,

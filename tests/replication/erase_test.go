@@ -123,10 +123,14 @@ func removeSecrets(t *testing.T, c *client.Client) {
 func TestErase(t *testing.T) {
 	t.Parallel()
 	for _, nodes := range []int{1, 3} {
-		for _, event := range []string{"quiet", "busy", "crash"} {
+		for _, event := range []string{"quiet", "quiet without syncs", "busy", "crash"} {
 			t.Run(fmt.Sprint(nodes, " nodes, ", event), func(t *testing.T) {
 				t.Parallel()
-				c := startErasing(t, nodes, "--min-deadline=1s")
+				flags := []string{"--min-deadline=1s"}
+				if event == "quiet without syncs" {
+					flags = append(flags, "--sync=never")
+				}
+				c := startErasing(t, nodes, flags...)
 				all := c.dial()
 				var busy sync.WaitGroup
 				ctx, stop := context.WithCancel(t.Context())
