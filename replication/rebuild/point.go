@@ -309,8 +309,8 @@ func (s *Source) checkRecordsKept(finalCatalog *catalog.Reader, cleanedUpTo uint
 	return nil
 }
 
-// checkTopicKept verifies that the cleaner has not removed records that topic t had at the restore point. Records that
-// have merely expired since, and uncertain losses, are no error, and are only noted in s.
+// checkTopicKept verifies that compaction has not removed records that topic t had at the restore point. If a later
+// deletion, trim or retention may have removed some, the rest is still of use, so that is only noted in s.
 //
 // s.catalog is the metadata at the restore point, and finalCatalog that at the end of the log. cleanedUpTo is the last
 // entry index that the cleaner may have processed.
@@ -341,13 +341,11 @@ func (s *Source) checkTopicKept(t catalog.Topic, finalCatalog *catalog.Reader, c
 			// The log start offset has advanced since the restore point.
 			s.ExpiredPartitions = append(s.ExpiredPartitions, fmt.Sprintf("topic %s, partition %d", t.Name, i))
 		case hasAllBatches && policy.Compact: // the topic was deleted, but only compaction has removed records
-		case s.mayHaveHadGaps(t, finalCatalog):
-			// The topic was deleted, but an import or aborted transactions could also explain the missing offsets.
+		default:
+			// The topic was deleted. Its offsets may have had gaps before, from an import, from compaction or from
+			// aborted transactions, but the log cannot tell such gaps from those that the deletion has left.
 			s.MaybeIncompleteTopics = append(s.MaybeIncompleteTopics, t.Name)
 			return nil
-		default:
-			return fmt.Errorf("%w: topic %q was deleted since, and its records were removed; use an older backup",
-				ErrIncomplete, t.Name)
 		}
 	}
 	return nil
@@ -390,16 +388,4 @@ func (s *Source) checkCompaction(
 			"use an older backup", ErrIncomplete, topic, cleanedUpTo)
 	}
 	return nil
-}
-
-// mayHaveHadGaps reports whether the gaps in a topic's offsets could be harmless, because they come from an import or
-// from aborted transactions.
-func (s *Source) mayHaveHadGaps(t catalog.Topic, finalCatalog *catalog.Reader) bool {
-	// Any abort in any topic counts, because the metadata eventually forgets which offsets were aborted.
-	forgotAborts := finalCatalog.Watermarks().AbortsForgottenUpTo > 0
-	hadAborts := forgotAborts || finalCatalog.Transactions().AbortedRanges() > 0
-	importedFrom, _ := s.catalog.Reader().ImportSource(t.Name)
-	// Neither cause explains a topic that has no batches at all.
-	hasBatches := slices.ContainsFunc(t.Partitions, func(n uint32) bool { return s.endOffsets[n] > 0 })
-	return hasBatches && (hadAborts || importedFrom != "")
 }

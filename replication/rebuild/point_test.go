@@ -157,8 +157,12 @@ func TestUntilWithoutLastRecords(t *testing.T) {
 	s.stop()
 	o := options(disk, 1)
 	o.Until.BeforeGlobalOffset = end
-	_, err := Open(t.Context(), "data", o)
-	require.ErrorContains(t, err, `topic "orders" was deleted since`)
+	src, err := Open(t.Context(), "data", o)
+	require.NoError(t, err)
+	require.Equal(t, []string{"orders"}, src.MaybeIncompleteTopics)
+	records, err := src.CountRecords(t.Context(), "orders")
+	require.NoError(t, err)
+	require.EqualValues(t, 1, records)
 }
 
 // A trim into a batch removes only its first records, so the batch still covers all of its offsets.

@@ -100,7 +100,8 @@ type Source struct {
 	// run on them after the target.
 	ExpiredPartitions []string
 	// MaybeIncompleteTopics names topics that were deleted after the target, and in which offsets are missing. Either
-	// the deletion removed those records, or they were aborted and are no loss.
+	// the deletion removed those records, or the topic had these gaps before. The caller must check this field and
+	// ExpiredPartitions before it builds the new log.
 	MaybeIncompleteTopics []string
 	// Transactional says that the log has a batch of a transaction.
 	Transactional bool

@@ -1,11 +1,14 @@
 package rebuild
 
 import (
+	"context"
 	"fmt"
 	"math"
 	"slices"
 
 	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/storage/batch"
+	"github.com/zue-log/zue/storage/inspect"
 	"github.com/zue-log/zue/storage/repository"
 )
 
@@ -38,6 +41,72 @@ func (s *Source) Topics() ([]Topic, error) {
 		topics = append(topics, topic)
 	}
 	return topics, nil
+}
+
+// CountRecords reads the log again, and returns how many records of a topic a read_committed consumer will get from the
+// new cluster. The log does not say how many records a tiered object has, so each offset in one counts as a record.
+func (s *Source) CountRecords(ctx context.Context, name string) (records uint64, err error) {
+	metadata := s.catalog.Reader()
+	topic, _ := metadata.Lookup(name)
+	localStarts := map[uint32]uint64{}
+	for _, partition := range topic.Partitions {
+		usage, err := metadata.Usage(partition)
+		if err != nil {
+			return 0, err
+		}
+		objects, _ := metadata.Objects().Live(partition) // fails only in a running node's catalog
+		localStarts[partition] = max(usage.Start, objects.End())
+		records += localStarts[partition] - usage.Start
+	}
+	isAborted := s.abortedBatches()
+	err = s.walk(ctx, func(item inspect.Item) error {
+		e, isEntry := item.(*inspect.EntryItem)
+		if !isEntry {
+			return nil
+		}
+		if e.Entry.Index > s.End.Index {
+			return errStopWalk
+		}
+		for row, body := range e.Entry.Batches() {
+			start, inTopic := localStarts[row.Partition]
+			end := row.Offset + uint64(row.Count)
+			if !inTopic || row.IsGap() || end <= start {
+				continue
+			}
+			header, err := batch.ParseHeader(body)
+			if err != nil {
+				return err
+			}
+			if !isAborted(row, body) {
+				records += min(uint64(header.Count), end-start) // a trim can end within a batch
+			}
+		}
+		return nil
+	})
+	return records, err
+}
+
+// abortedBatches returns a function that reports whether a batch belongs to a transaction that the old cluster has
+// aborted, or to one that the new cluster will abort.
+func (s *Source) abortedBatches() func(row batch.Row, body []byte) bool {
+	type producerPartition struct {
+		producer  int64
+		partition uint32
+	}
+	abortedFrom := map[producerPartition]uint64{}
+	for _, t := range s.Aborted() {
+		for _, first := range t.Starts {
+			abortedFrom[producerPartition{t.Producer, first.Partition}] = first.Offset
+		}
+	}
+	listed, forgotten := s.catalog.Reader().LogView().Outcomes, s.catalog.ForgottenOutcomes()
+	return func(row batch.Row, body []byte) bool {
+		// These calls fail only if the catalog has no such list, and a usable log then has no such batches either.
+		isListed, _ := listed.Aborted(row.Partition, row.Offset, body)
+		isForgotten, _ := forgotten.Aborted(row.Partition, row.Offset, body)
+		from, isOpen := abortedFrom[producerPartition{batch.ProducerID(body), row.Partition}]
+		return isListed || isForgotten || isOpen && row.Offset >= from
+	}
 }
 
 // Aborted returns the transactions that a cluster restored from this log will abort: those that may have lost records

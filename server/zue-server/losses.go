@@ -13,9 +13,10 @@ import (
 	"github.com/zue-log/zue/replication/rebuild"
 )
 
-// The values of --accept-loss, with which the operator lets recover or salvage lose more than the damaged records.
-// --yes alone does not accept these losses.
+// The values of --accept-loss, with which the operator accepts an incomplete restore, or lets recover or salvage lose
+// more than the damaged records. --yes alone does not accept these losses.
 const (
+	lossOfRecords     = "records"     // records that the log had at the point of a restore
 	lossOfTiered      = "tiered"      // the list of the tiered objects in the bucket
 	lossOfUsers       = "users"       // the latest changes to users
 	lossOfSchemas     = "schemas"     // parts of the schema registry

@@ -37,20 +37,21 @@ import (
 // rebuilder holds the flags and the state of the offline commands, such as verify, restore, recover and salvage. They
 // read a backup or a stopped server's log, and most build a new log from it.
 type rebuilder struct {
-	out, stderr     io.Writer // with --json, out is standard error, too
-	in              io.Reader
-	yes, json       bool
-	users, history  string                   // the values of --users and --history
-	acceptLoss      []string                 // the values of --accept-loss
-	schemasFrom     string                   // the value of --schemas-from
-	replacedCluster bool                     // the value of --replaced-cluster
-	bytesRead       atomic.Int64             // for the progress bar
-	sourceBytes     int64                    // size of the source log in bytes
-	bucket          string                   // the old cluster's --bucket, if it is known
-	missingBundles  []error                  // the bundles of direct topics that are not in that bucket
-	tieredListings  []repository.TieredSizes // the tiered objects in that bucket, if it was listed
-	result          rebuildReport
-	report          any // what --json prints; default: result
+	out, stderr      io.Writer // with --json, out is standard error, too
+	in               io.Reader
+	yes, json        bool
+	users, history   string                   // the values of --users and --history
+	acceptLoss       []string                 // the values of --accept-loss
+	schemasFrom      string                   // the value of --schemas-from
+	replacedCluster  bool                     // the value of --replaced-cluster
+	bytesRead        atomic.Int64             // for the progress bar
+	sourceBytes      int64                    // size of the source log in bytes
+	bucket           string                   // the old cluster's --bucket, if it is known
+	missingBundles   []error                  // the bundles of direct topics that are not in that bucket
+	tieredListings   []repository.TieredSizes // the tiered objects in that bucket, if it was listed
+	undeletedRecords uint64                   // how many records of the topic in --before-deletion-of the new log has
+	result           rebuildReport
+	report           any // what --json prints; default: result
 }
 
 // rebuildReport is the result that restore, recover and salvage print with --json.

@@ -173,6 +173,9 @@ func (r *rebuilder) restoreRepository(
 		}
 		r.findMissingBundles(ctx, src)
 		r.printSource(src)
+		if err := r.checkRecords(ctx, src, point); err != nil {
+			return err
+		}
 		err := r.restoreUsers(ctx, src, contents)
 		r.bytesRead.Store(0)
 		stopProgress = r.showProgress("writing", r.sourceBytes)

@@ -46,6 +46,12 @@ an earlier point, so that nothing that was revoked becomes valid again. After an
 			if r.users != newestUsers && r.users != restoredUsers {
 				err = errors.Join(err, fmt.Errorf("--users %q: must be %s or %s", r.users, newestUsers, restoredUsers))
 			}
+			for _, loss := range r.acceptLoss {
+				if loss != lossOfRecords && loss != lossOfUsers {
+					err = errors.Join(err,
+						fmt.Errorf("--accept-loss %q: must be %s or %s", loss, lossOfRecords, lossOfUsers))
+				}
+			}
 			if err != nil {
 				return valueError{err}
 			}
@@ -64,7 +70,8 @@ an earlier point, so that nothing that was revoked becomes valid again. After an
 	cmd.Flags().StringVar(&r.users, "users", newestUsers,
 		"`which` users to keep: newest (the last ones in the backup) or restored (those of the restored point)")
 	cmd.Flags().StringSliceVar(&r.acceptLoss, "accept-loss", nil,
-		"continue despite this `loss`: users (the backup is missing some changes to users)")
+		"continue despite these `losses`: records (the backup is missing some records of the restored point), "+
+			"users (it is missing some changes to users)")
 	r.addReplacedFlag(cmd)
 	r.addHistoryFlag(cmd)
 	return cmd
@@ -109,13 +116,6 @@ func (r *rebuilder) restore(ctx context.Context, source, dir string, point rebui
 	if err != nil {
 		return err
 	}
-	for _, p := range src.ExpiredPartitions {
-		fmt.Fprintf(r.out, "Some records that %s had at this point have expired since, and may be missing.\n", p)
-	}
-	for _, topic := range src.MaybeIncompleteTopics {
-		fmt.Fprintf(r.out, "The topic %q has gaps, and may be incomplete. "+
-			"The missing records were aborted or compacted, or were removed after the topic was deleted.\n", topic)
-	}
 	for _, topic := range src.Importing() {
 		fmt.Fprintf(r.out,
 			"The topic %q is still being imported, and refuses other records. Continue its import, or abort it.\n",
@@ -125,9 +125,7 @@ func (r *rebuilder) restore(ctx context.Context, source, dir string, point rebui
 		r.reportTime(src, point.Time)
 	}
 	if point.DeletionOf != "" {
-		if err := r.reportDeletion(src, point.DeletionOf); err != nil {
-			return err
-		}
+		r.reportDeletion(src, point.DeletionOf)
 	}
 	fmt.Fprintf(r.out,
 		"Done: %s has all records before global offset %d, as the log of node %d of the new cluster %016x.\n",
@@ -156,12 +154,57 @@ func (r *rebuilder) restoreFiles(
 			"the users and permissions that were revoked since, and the folders cluster-* in its bucket belong to "+
 			"the new cluster", refusal.Cluster))
 	}
+	if err := r.checkRecords(ctx, src, point); err != nil {
+		return nil, core.Identity{}, err
+	}
 	if err := r.restoreUsers(ctx, src, nil); err != nil {
 		return nil, core.Identity{}, err
 	}
 	src.NewNodeID = node
 	id, err := r.build(src, func() (core.Identity, error) { return src.Install(ctx, dir) })
 	return src, id, err
+}
+
+// checkRecords refuses a restore that may return fewer records than the log had at the restored point, unless the
+// operator has accepted that. It also counts the records of the topic in --before-deletion-of.
+func (r *rebuilder) checkRecords(ctx context.Context, src *rebuild.Source, point rebuild.Point) error {
+	topics, err := src.Topics()
+	if err != nil {
+		return err
+	}
+	var losses []string
+	for _, topic := range topics {
+		isIncomplete := slices.Contains(src.MaybeIncompleteTopics, topic.Name)
+		if topic.Name != point.DeletionOf {
+			if isIncomplete {
+				losses = append(losses, fmt.Sprintf("topic %q was deleted later, and may be missing records", topic.Name))
+			}
+			continue
+		}
+		if r.undeletedRecords, err = src.CountRecords(ctx, topic.Name); err != nil {
+			return err
+		}
+		if isIncomplete {
+			losses = append(losses, fmt.Sprintf("topic %q has only %s in its %s: "+
+				"the others were erased after its deletion, unless an abort, compaction or an import had left gaps",
+				topic.Name, units.Count(r.undeletedRecords, "record"), units.Count(topic.Records, "offset")))
+		}
+	}
+	for _, partition := range src.ExpiredPartitions {
+		losses = append(losses, partition+" may be missing records that a trim or retention has removed later")
+	}
+	if len(losses) == 0 {
+		return nil
+	}
+	for _, loss := range losses {
+		r.warn(loss)
+	}
+	if !slices.Contains(r.acceptLoss, lossOfRecords) {
+		return fmt.Errorf("nothing was restored, because the backup may not have all records of this point: "+
+			"use an older backup, or add --accept-loss %s to get those that are left", lossOfRecords)
+	}
+	r.result.AcceptedLoss = append(r.result.AcceptedLoss, lossOfRecords)
+	return nil
 }
 
 // untilReport is the part of the --json output that says how precisely a restored log ends at the time given in
@@ -217,21 +260,15 @@ type deletionReport struct {
 
 // reportDeletion describes the topic that --before-deletion-of has restored. If earlier or later topics had the same
 // name, it also prints how to restore those.
-func (r *rebuilder) reportDeletion(src *rebuild.Source, name string) error {
-	topics, err := src.Topics()
-	if err != nil {
-		return err
-	}
-	// rebuild.Open has checked that the topic exists.
-	topic := topics[slices.IndexFunc(topics, func(t rebuild.Topic) bool { return t.Name == name })]
+func (r *rebuilder) reportDeletion(src *rebuild.Source, name string) {
 	r.result.Deletion = &deletionReport{
 		Topic:     name,
-		Records:   topic.Records,
+		Records:   r.undeletedRecords,
 		Recreated: src.Recreated,
 		Earlier:   src.EarlierDeletions,
 	}
 	fmt.Fprintf(r.out, "The log ends just before the deletion of topic %s, which has %s.\n",
-		name, units.Count(topic.Records, "record"))
+		name, units.Count(r.undeletedRecords, "record"))
 	for _, offset := range src.EarlierDeletions {
 		fmt.Fprintf(r.out, "An earlier topic with this name was deleted at global offset %d. To get that one, "+
 			"restore with --until %[1]d.\n", offset)
@@ -240,5 +277,4 @@ func (r *rebuilder) reportDeletion(src *rebuild.Source, name string) error {
 		fmt.Fprintln(r.out,
 			"The backup also has a later topic with this name. To get that one, restore without --before-deletion-of.")
 	}
-	return nil
 }
