@@ -11,6 +11,9 @@ import (
 // controlDefaultRetention is the type byte of the log entry that records a [DefaultRetention]. It needs StandbyLevel.
 var controlDefaultRetention = defineControl(0x1b)
 
+// DefaultOffsetsRetention is how long a node without --offsets-retention keeps unused offsets at least.
+const DefaultOffsetsRetention = 7 * 24 * time.Hour
+
 // DefaultRetention has the limits after which the voters delete data, as far as they come from flags. A leader that has
 // standbys records them in the log, so that a standby with shorter limits does not take over, after which it would
 // delete the only copy of that data. 0 means no limit.
@@ -39,6 +42,9 @@ func (r DefaultRetention) Flags() string {
 	duration := func(millis uint64) time.Duration { return time.Duration(millis) * time.Millisecond }
 	add("--retention-age", r.Millis, duration(r.Millis))
 	add("--retention-size", r.Bytes, r.Bytes)
+	if duration(r.OffsetsMillis) == DefaultOffsetsRetention {
+		r.OffsetsMillis = 0 // the flag would make a node delete offsets that it keeps by default
+	}
 	add("--offsets-retention", r.OffsetsMillis, duration(r.OffsetsMillis))
 	add("--transactional-id-retention", r.TransactionalIDMillis, duration(r.TransactionalIDMillis))
 	return strings.Join(flags, ", ")
