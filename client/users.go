@@ -20,21 +20,36 @@ func (c *Client) AddUser(ctx context.Context, name, password string) error {
 	return c.setCredential(ctx, api.AddUser, name, password)
 }
 
-// SetPassword changes a user's password, and ends all sessions that authenticated with the old one. The user's tokens
-// stay valid. Users may change their own passwords. Errors are as for [Client.AddUser].
+// SetPassword changes a user's password, and ends all sessions that authenticated with the old one. All tokens stay
+// valid, so after a theft use [Client.ResetPassword] instead. Users may change their own passwords. Errors are as for
+// [Client.AddUser].
 func (c *Client) SetPassword(ctx context.Context, name, password string) error {
 	return c.setCredential(ctx, api.SetPassword, name, password)
 }
 
+// ResetPassword is like [Client.SetPassword], but in the same step revokes the tokens that the user has created, for
+// itself or for others, and returns them. A token of the user whose creator is unknown counts as one of these.
+func (c *Client) ResetPassword(ctx context.Context, name, password string) ([]api.UserToken, error) {
+	if password == "" {
+		return nil, &OpError{Op: opChangeUser, Address: c.Address(), Err: errEmptyPassword}
+	}
+	reset := api.PasswordReset{User: name, Credentials: scram.NewCredentials(password)}
+	revoked, err := callAs(ctx, c, errorContext{op: opChangeUser}, api.ResetPassword, reset)
+	return revoked.Tokens, err
+}
+
+var errEmptyPassword = errors.New("the password must not be empty")
+
 // setCredential derives SCRAM credentials from password, and sends them with op, which adds a user or sets a password.
 func (c *Client) setCredential(ctx context.Context, op api.Op[api.Password, api.None], name, password string) error {
 	if password == "" {
-		return &OpError{Op: opChangeUser, Address: c.Address(), Err: errors.New("the password must not be empty")}
+		return &OpError{Op: opChangeUser, Address: c.Address(), Err: errEmptyPassword}
 	}
 	return apply(ctx, c, opChangeUser, op, api.Password{User: name, Credentials: scram.NewCredentials(password)})
 }
 
-// DeleteUser deletes a user and their tokens, and ends their sessions. Errors are as for [Client.AddUser].
+// DeleteUser deletes a user with their ACLs, tokens and quotas, and ends their sessions. Errors are as for
+// [Client.AddUser].
 func (c *Client) DeleteUser(ctx context.Context, name string) error {
 	return apply(ctx, c, opChangeUser, api.DeleteUser, api.UserName{User: name})
 }

@@ -34,6 +34,7 @@ var auditedOperations = []auditedChange{
 
 	{api.AddUser.Name, `{"user":"u","password":"first secret"}`, "user added succeeded"},
 	{api.SetPassword.Name, `{"user":"u","password":"second secret"}`, "password changed succeeded"},
+	{api.ResetPassword.Name, `{"user":"u","password":"third secret"}`, "password changed succeeded"},
 	{api.CreateACLs.Name, `{"principal":"User:u","acls":[{"permission":"read","on":"a"}]}`, "ACL created succeeded"},
 	{api.DeleteACLs.Name, `{"principal":"User:u","acls":[{"permission":"read","on":"a"}]}`, "ACL deleted succeeded"},
 	{api.AssignRole.Name, `{"user":"u","role":"r"}`, "role assigned succeeded"},

@@ -243,6 +243,11 @@ var operationRows = []matrixRow{
 	row("user.password", anyUser, `{"user":"$self","credentials":$credentials}`).when("of the user itself"),
 	row("user.password", "alter $cluster", `{"user":"$user","credentials":$credentials}`).when("of another user"),
 	row("user.password", needsAdmin, `{"user":"$admin","credentials":$credentials}`).when("of an administrator"),
+	// The first response names the users for which earlier rows have created tokens.
+	row("user.reset", anyUser, `{"user":"$self","credentials":$credentials}`).when("of the user itself").
+		after(row("user.reset", anyUser, `{"user":"$self","credentials":$credentials}`)),
+	row("user.reset", "alter $cluster", `{"user":"$user","credentials":$credentials}`).when("of another user"),
+	row("user.reset", needsAdmin, `{"user":"$admin","credentials":$credentials}`).when("of an administrator"),
 }
 
 // wholeStatus returns the row for the part of a node's status that only monitoring may see.

@@ -3,6 +3,7 @@ package server
 import (
 	"log/slog"
 	"net"
+	"net/http"
 	"strings"
 	"testing"
 	"time"
@@ -66,6 +67,17 @@ func TestAuthByToken(t *testing.T) {
 		require.Empty(t, session.Identity.Name)
 	}
 	require.EqualValues(t, 3, server.Stats().FailedAuthentications)
+
+	// The leader tells the follower which tokens a new password has revoked.
+	stolen, stolenID, err := connect(t, follower.addr, c.as("writer")).CreateToken(ctx, "writer", client.TokenOptions{})
+	require.NoError(t, err)
+	web := newAPI(t, follower.addr)
+	require.Contains(t, web.as("root").want(http.StatusOK, "POST /v1/users/writer/password/reset", `{"password":"a new one"}`), stolenID)
+	web.bearer(stolen).want(http.StatusUnauthorized, "GET /v1/topics", "")
+	require.Len(t, c.logged(`"token revoked" user=writer token=`+stolenID), 1)
+	audited := c.auditRecords(wire.AuditTopic)
+	require.Equal(t, "token revoked", audited[len(audited)-1].Event)
+	require.Equal(t, stolenID, audited[len(audited)-1].Details["token"])
 
 	require.Len(t, c.logged(`"token created" user=reader token=`+id+" by=reader"), 1)
 	c.requireChange(`"token revoked" user=reader token=` + id)

@@ -1,9 +1,12 @@
 package main
 
 import (
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/zue-log/zue/net/api"
 )
 
 func TestAddUserMentionsPermissions(t *testing.T) {
@@ -11,4 +14,25 @@ func TestAddUserMentionsPermissions(t *testing.T) {
 	const hint = "zue-client: user shop has no permissions yet: add some with \"zue-client grant\"\n"
 	require.Equal(t, result{exitOK, "added user shop\n", hint}, run(userPassword, "user add shop --user root"))
 	require.Equal(t, ok("changed the password of shop\n"), run(userPassword, "user password shop --user root"))
+}
+
+func TestNewPasswordRevokesTheTokensThatTheUserHasCreated(t *testing.T) {
+	_, run := startWithUsers(t)
+	create := func(line string) (id string) {
+		created := run("", "token create "+line)
+		require.Equal(t, exitOK, created.code, created.stderr)
+		return api.HashToken(strings.TrimSpace(created.stdout)).ID()
+	}
+	own, issued := create("--label stolen --user ann"), create("ann --label till --user root")
+	require.Equal(t, ok("changed the password of ann\nrevoked token "+own+" of ann (stolen)\n"),
+		run(userPassword, "user password ann --user ann"))
+	left := run("", "token list --user root").stdout
+	require.NotContains(t, left, own)
+	require.Contains(t, left, issued)
+
+	require.Equal(t, ok("changed the password of root\n"), run(userPassword, "user password root --keep-tokens --user root"))
+	got := run(userPassword, "user password root --json --user root")
+	require.Contains(t, got.stdout, `"revoked_tokens":[{"user":"ann","id":"`+issued)
+	require.Contains(t, got.stdout, `"user":"root"`)
+	require.NotContains(t, run("", "token list --user root").stdout, issued)
 }

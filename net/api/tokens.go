@@ -59,6 +59,8 @@ type Token struct {
 	Created time.Time  `json:"created"` // by the leader's clock
 	Expires *time.Time `json:"expires" doc:"null: never."`
 	Roles   []string   `json:"roles,omitempty" doc:"If set, the token allows only what both these roles and its user may do."`
+
+	CreatedBy string `json:"created_by,omitempty" doc:"A user, or @key for a client with a key file. Missing if the token was created below format level 4."`
 }
 
 // Expired reports whether the token has expired at a time.

@@ -43,12 +43,17 @@ var (
 	SetPassword = Op[Password, None]{
 		Name:    "user.password",
 		HTTP:    "POST /v1/users/{user}/password",
-		Summary: "Change the password of a user",
+		Summary: "Change the password of a user, and keep all tokens",
+	}
+	ResetPassword = Op[PasswordReset, RevokedTokens]{
+		Name:    "user.reset",
+		HTTP:    "POST /v1/users/{user}/password/reset",
+		Summary: "Change the password of a user, and revoke the tokens that the user has created",
 	}
 	DeleteUser = Op[UserName, None]{
 		Name:    "user.delete",
 		HTTP:    "DELETE /v1/users/{user}",
-		Summary: "Delete a user with its ACLs and tokens",
+		Summary: "Delete a user with its ACLs, tokens and quotas",
 	}
 )
 
@@ -82,4 +87,21 @@ type Password struct {
 	User        string             `json:"user" example:"shop"`
 	Password    string             `json:"password,omitempty" minLength:"8" maxLength:"1024"`
 	Credentials []scram.Credential `json:"credentials,omitempty" maxItems:"2" doc:"Instead of password, so that the server never sees it (RFC 5802). Mechanism 1 is SCRAM-SHA-256, and 2 is SCRAM-SHA-512."`
+}
+
+// PasswordReset is the argument of [ResetPassword].
+type PasswordReset Password
+
+// Repeatable implements [Repeater]. A repetition would report that no tokens were revoked.
+func (PasswordReset) Repeatable() bool { return false }
+
+// RevokedTokens is the result of [ResetPassword].
+type RevokedTokens struct {
+	Tokens []UserToken `json:"revoked_tokens" doc:"Sorted by user, and then the oldest first."`
+}
+
+// UserToken is a token with the user as whom it authenticates.
+type UserToken struct {
+	User string `json:"user"`
+	Token
 }

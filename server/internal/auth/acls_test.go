@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/zue-log/zue/net/api"
+	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/storage/batch"
 )
@@ -143,7 +144,7 @@ func TestGolden(t *testing.T) {
 	}
 	u, m := d.copyUser("al"), withDetails(createToken("al", "zue_example"), "ci", 2000)
 	m.Token.Roles = []string{"r"}
-	require.NoError(t, d.createToken(u, Token{m.Token, m.TokenHash}, time.UnixMilli(1000)))
+	require.NoError(t, d.createToken(u, Token{Token: m.Token, Hash: m.TokenHash}, time.UnixMilli(1000)))
 	require.NoError(t, d.saveUser(u))
 	require.Equal(t, fmt.Sprintf("%s", golden), fmt.Sprintf("%s", compacted(nil, d.seal(d.written))))
 }
@@ -218,7 +219,7 @@ func largeTable(t testing.TB, users int) *Table {
 
 func TestChangeWritesOnlyWhatHasChanged(t *testing.T) {
 	table := largeTable(t, 100)
-	records, err := table.Change([]UserChange{grant("user0", read, "a"), grant("user0", write, "team0.0*"), add("user1")}, byKey)
+	records, err := table.Change([]UserChange{grant("user0", read, "a"), grant("user0", write, "team0.0*"), add("user1")}, byKey, catalog.MaxLevel)
 	require.NoError(t, err)
 	require.Len(t, records, 2, "the new ACL and the header")
 	id := table.claim("user0", 0)

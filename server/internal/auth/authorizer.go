@@ -2,6 +2,7 @@ package auth
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -99,7 +100,13 @@ func (t *Table) permissions(id *Identity) Authorizer {
 	if !valid {
 		return deny(ErrAuthEnded)
 	}
-	return t.authorizer(id, id.onlyRoles)
+	if id.delegated == nil {
+		return t.authorizer(id, nil)
+	}
+	if id.delegated.UserID != t.user(id.Name).ID { // the name belongs to a new user
+		return deny(ErrAuthEnded)
+	}
+	return t.authorizer(id, id.delegated.OnlyRoles)
 }
 
 // authorizer returns the permissions of an identity, without checking that it is still valid.
@@ -125,6 +132,10 @@ func (r Authorizer) mayUseRole(role string) bool {
 
 // UserName returns the name of the client's user. It is empty for an admin key, and in a cluster without users.
 func (r Authorizer) UserName() string { return r.id.Name }
+
+// UsageKey returns the key under which to limit what the client's user consumes, so that a new user does not inherit the
+// debts of a deleted one with its name. name is that of the user.
+func (r Authorizer) UsageKey(name string) string { return cmp.Or(cmp.Or(r.user, noUser).ID, name) }
 
 // Roles returns the sorted roles of the client's user, including those from single sign-on.
 func (r Authorizer) Roles() []string {

@@ -3,6 +3,7 @@ package auth
 import (
 	"bytes"
 	"cmp"
+	"crypto/rand"
 	"encoding/json"
 	"regexp"
 	"slices"
@@ -11,6 +12,7 @@ import (
 
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/scram"
+	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/storage/batch"
 )
@@ -24,9 +26,10 @@ const (
 	UserAdd UserOp = 1 + iota
 	// UserPassword replaces all credentials of a user.
 	UserPassword
-	// UserDelete deletes a user with its ACLs.
+	// UserDelete deletes a user with its ACLs, tokens and quotas.
 	UserDelete
-	// UserSetCredentials replaces the credentials of some mechanisms, and adds the user if necessary.
+	// UserSetCredentials replaces the credentials of some mechanisms, and adds the user if necessary. It deletes a
+	// credential that Zue has derived for another mechanism, which would keep the old password valid.
 	UserSetCredentials
 	// UserDeleteCredential deletes the credential of one mechanism. The user keeps its ACLs, but loses its tokens
 	// with its last credential.
@@ -61,6 +64,8 @@ type UserChange struct {
 	// Token is set for UserCreateToken, without the ID, and for UserRevokeToken, with only the ID.
 	Token     api.Token     `json:",omitzero"`
 	TokenHash api.TokenHash `json:",omitzero"` // only for UserCreateToken
+	// RevokeTokens makes UserPassword revoke the tokens of [Table.TokensCreatedBy] too.
+	RevokeTokens bool `json:",omitzero"`
 
 	// Principal and ACL are set for CreateACL and DeleteACL. Lenient accepts what Kafka accepts, although it is probably
 	// a mistake: an ACL for an unknown user or an impossible topic, or the deletion of an ACL that does not exist.
@@ -92,8 +97,8 @@ func errUnknownUser(name string) error {
 
 // Change returns the records that make changes to the table, or none if nothing changes. author is the client that has
 // requested them. Change fails if any change is invalid or not allowed. The first user becomes an administrator. Adding
-// the same user, ACL or token again succeeds, so that clients can retry.
-func (t *Table) Change(changes []UserChange, author Identity) ([]batch.Record, error) {
+// the same user, ACL or token again succeeds, so that clients can retry. level is the cluster's format level.
+func (t *Table) Change(changes []UserChange, author Identity, level catalog.Level) ([]batch.Record, error) {
 	permissions := All
 	// Look up the author's permissions again. They may have been revoked while the request waited, and the request
 	// could otherwise grant them back.
@@ -101,10 +106,15 @@ func (t *Table) Change(changes []UserChange, author Identity) ([]batch.Record, e
 		permissions = t.permissions(&author)
 	}
 	d := t.edit()
+	d.level = level
+	if err := d.deleteOrphanedQuotas(); err != nil {
+		return nil, err
+	}
 	for _, m := range changes {
 		if err := cmp.Or(permissions.CheckChange(m, &author), Validate(m), d.checkFirstUser(m, &author)); err != nil {
 			return nil, err
 		}
+		m.Token.CreatedBy = d.creatorName(&author)
 		wasAdministrator := d.user(m.Name).canAdminister()
 		if err := d.change(m); err != nil {
 			return nil, err
@@ -114,6 +124,9 @@ func (t *Table) Change(changes []UserChange, author Identity) ([]batch.Record, e
 				"%s is the last administrator with a password: first give the role %s to another user",
 				m.Name, api.AdminRole)
 		}
+	}
+	if err := d.deleteQuotasOfDeletedUsers(); err != nil {
+		return nil, err
 	}
 	maxBytes := maxTableBytes
 	if !permissions.MayUseCluster(api.PermissionAlter) {
@@ -172,7 +185,18 @@ func (d *draft) change(m UserChange) error {
 	if !mayBeNew && !d.Exists(m.Name) {
 		return errUnknownUser(m.Name)
 	}
+	if m.RevokeTokens {
+		for _, token := range d.TokensCreatedBy(m.Name) {
+			if err := d.change(Revocation(token)); err != nil {
+				return err
+			}
+		}
+	}
 	u := d.copyUser(m.Name)
+	isFirstPassword := u.ID == "" && len(u.Credentials) == 0 && len(m.Credentials) > 0
+	if isFirstPassword && d.level >= catalog.SafeDefaultsLevel {
+		u.ID = rand.Text()
+	}
 	if len(d.users) == 0 {
 		u.Roles = []string{api.AdminRole}
 	}
@@ -193,17 +217,27 @@ func (t *Table) copyUser(name string) *User {
 	u := t.user(name)
 	return &User{
 		Name:        name,
+		ID:          u.ID,
 		Credentials: slices.Clone(u.Credentials),
 		Roles:       slices.Clone(u.Roles),
 		Tokens:      slices.Clone(u.Tokens),
+		FromKafka:   u.FromKafka,
 	}
 }
 
 // saveUser writes the record of a user. It deletes the record if that is empty or the user no longer exists, because
 // the tokens would otherwise become valid again for the next user of this name.
 func (d *draft) saveUser(u *User) error {
-	keepsTokens := len(u.Tokens) > 0 && d.acls[Principal{Name: u.Name}].allowsSomething()
-	if len(u.Credentials) == 0 && len(u.Roles) == 0 && !keepsTokens {
+	hasPasswordOrRole := len(u.Credentials) > 0 || len(u.Roles) > 0
+	exists := hasPasswordOrRole || d.acls[Principal{Name: u.Name}].allowsSomething()
+	// Kafka's tools delete a user by deleting its password and its ACLs. A user that has never had a password keeps its
+	// quotas, because its ACLs may just be being replaced.
+	hadPassword := u.ID != "" || len(d.user(u.Name).Credentials) > 0
+	if !exists && hadPassword {
+		d.deletedUsers[u.Name] = true
+	}
+	isEmpty := !hasPasswordOrRole && len(u.Tokens) == 0 && u.ID == ""
+	if !exists || isEmpty {
 		return d.write(userKey(u.Name), nil)
 	}
 	value, err := json.Marshal(u)
@@ -221,15 +255,11 @@ func (d *draft) changeUser(u *User, m UserChange) error {
 		if len(u.Credentials) > 0 && !slices.EqualFunc(u.Credentials, m.Credentials, same) {
 			return errcode.New(errcode.InvalidUser, "user %s already exists", m.Name)
 		}
-		u.Credentials = m.Credentials
+		u.Credentials, u.FromKafka = m.Credentials, false
 	case UserPassword:
-		u.Credentials = m.Credentials
+		u.Credentials, u.FromKafka = m.Credentials, false
 	case UserSetCredentials:
-		for _, c := range m.Credentials {
-			u.deleteCredential(c.Mechanism)
-			u.Credentials = append(u.Credentials, c)
-		}
-		slices.SortFunc(u.Credentials, func(a, b scram.Credential) int { return cmp.Compare(a.Mechanism, b.Mechanism) })
+		u.setFromKafka(m.Credentials, d.level)
 	case UserDeleteCredential:
 		hadPassword := len(u.Credentials) > 0
 		u.deleteCredential(m.Mechanism)
@@ -238,17 +268,40 @@ func (d *draft) changeUser(u *User, m UserChange) error {
 		}
 	case UserDelete:
 		*u = User{Name: u.Name}
+		d.deletedUsers[u.Name] = true
 		return d.deleteAllACLs(Principal{Name: u.Name})
 	case AssignRole:
 		return u.assignRole(m.Role)
 	case UnassignRole:
 		return u.unassignRole(m.Role)
 	case UserCreateToken:
-		return d.createToken(u, Token{m.Token, m.TokenHash}, time.Now())
+		token := Token{Token: m.Token, Hash: m.TokenHash, CreatorID: d.user(m.Token.CreatedBy).ID}
+		return d.createToken(u, token, time.Now())
 	case UserRevokeToken:
 		return u.revokeToken(m.Token.ID)
 	}
 	return nil
+}
+
+// setFromKafka replaces the credentials of some mechanisms, and deletes those that Zue has derived from a password.
+func (u *User) setFromKafka(credentials []scram.Credential, level catalog.Level) {
+	canMark := level >= catalog.SafeDefaultsLevel
+	// Without the mark, a tool that chooses the same parameters as Zue must still be able to add a second mechanism.
+	mayBeDerived := !u.FromKafka && (canMark || len(u.Credentials) > 1)
+	if mayBeDerived {
+		u.Credentials = slices.DeleteFunc(u.Credentials, hasZuesParameters)
+	}
+	u.FromKafka = canMark
+	for _, c := range credentials {
+		u.deleteCredential(c.Mechanism)
+		u.Credentials = append(u.Credentials, c)
+	}
+	slices.SortFunc(u.Credentials, func(a, b scram.Credential) int { return cmp.Compare(a.Mechanism, b.Mechanism) })
+}
+
+// hasZuesParameters reports whether a credential can come from [scram.NewCredentials]. Kafka's tools use longer salts.
+func hasZuesParameters(c scram.Credential) bool {
+	return c.Iterations == scram.Iterations && len(c.Salt) == scram.SaltSize
 }
 
 func (u *User) deleteCredential(m scram.Mechanism) {

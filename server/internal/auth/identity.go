@@ -54,7 +54,7 @@ type Identity struct {
 	// Session says that the client has shown a token from [Store.NewSession] instead of the password.
 	Session bool `json:",omitzero"`
 
-	onlyRoles []string // set only by Delegated
+	delegated *delegation // set only by Delegated
 }
 
 // SetHost sets the client's address, in the form in which ACLs are compared with it.
@@ -181,6 +181,7 @@ const maxDelegation = 1024
 // delegation is what the server must remember of a client in order to act on its behalf later.
 type delegation struct {
 	Name         string     `json:"name"`
+	UserID       string     `json:"id,omitempty"`
 	Alias        string     `json:"alias,omitempty"`
 	Host         netip.Addr `json:"host"`
 	Roles        []string   `json:"roles,omitempty"`
@@ -194,7 +195,7 @@ func (r Authorizer) Delegate() (string, error) {
 	if r.id.isAnonymous() {
 		return "", r.Err
 	}
-	d := delegation{r.id.Name, r.id.Alias, r.id.Host, r.id.Roles, r.onlyRoles, r.id.RolesUnknown}
+	d := delegation{r.id.Name, r.user.ID, r.id.Alias, r.id.Host, r.id.Roles, r.onlyRoles, r.id.RolesUnknown}
 	b, _ := json.Marshal(d) // the type cannot fail
 	if len(b) > maxDelegation {
 		// An identity provider may list hundreds of groups that have no ACLs, although one may get a deny ACL later.
@@ -236,6 +237,6 @@ func Delegated(text string) *Identity {
 	// Certified makes the identity valid without a password, for as long as the user exists.
 	return &Identity{
 		Name: d.Name, Alias: d.Alias, Host: d.Host, Certified: true,
-		Roles: d.Roles, RolesUnknown: d.RolesUnknown, onlyRoles: d.OnlyRoles,
+		Roles: d.Roles, RolesUnknown: d.RolesUnknown, delegated: &d,
 	}
 }

@@ -4,10 +4,12 @@ import (
 	"bytes"
 	"cmp"
 	"errors"
+	"slices"
 	"strconv"
 	"strings"
 
 	"github.com/zue-log/zue/net/api"
+	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/quota"
 )
@@ -19,6 +21,8 @@ const (
 	maxRateQuotas, maxPrefixQuotas = 25_000, 1000
 	// maxClientID is the length, in bytes, to which the server truncates a client's id.
 	maxClientID = 255
+	// maxOrphansPerChange keeps the orphaned quotas from making a change too large for a log entry.
+	maxOrphansPerChange = 1000
 )
 
 var errQuotaWithoutUsers = errcode.New(errcode.InvalidUser,
@@ -60,6 +64,10 @@ func checkQuota(q api.Quota) error {
 	return nil
 }
 
+func quotaKey(q api.Quota) string {
+	return strings.Join([]string{quotaKind, string(q.Name), q.User, q.ClientID, q.Prefix}, separator)
+}
+
 // quotaValue returns the value of a quota's record, which is a tombstone for 0.
 func quotaValue(n int64) []byte {
 	if n == 0 {
@@ -93,21 +101,59 @@ func (d *draft) applyQuota(key string, value []byte) (old []byte, err error) {
 
 func (d *draft) setQuota(m UserChange) error {
 	q := m.Quota
-	unknownUser := q.User != "" && !d.Exists(q.User) && !isExternal(q.User)
-	if unknownUser && q.Value != 0 && !m.Lenient {
+	if d.hasUnknownUser(q) && q.Value != 0 && !m.Lenient {
 		return errUnknownUser(q.User)
 	}
 	if q.User != api.Everyone && strings.HasSuffix(q.User, "*") && q.Value != 0 && !m.Lenient {
 		return errcode.New(errcode.InvalidUser, "user %s: cannot be a prefix: name one user, or * for each", q.User)
 	}
-	key := strings.Join([]string{quotaKind, string(q.Name), q.User, q.ClientID, q.Prefix}, separator)
-	if err := d.write(key, quotaValue(q.Value)); err != nil {
+	if err := d.write(quotaKey(q), quotaValue(q.Value)); err != nil {
 		return err
 	}
 	if d.quotas.RateCount() > maxRateQuotas || len(d.quotas.Prefixes()) > maxPrefixQuotas {
 		return errcode.New(errcode.InvalidUser,
 			"a cluster can have at most %d byte rates, and %d quotas for prefixes: remove some",
 			maxRateQuotas, maxPrefixQuotas)
+	}
+	return nil
+}
+
+// hasUnknownUser reports whether a quota is for a user that would have to be added first.
+func (t *Table) hasUnknownUser(q api.Quota) bool {
+	return q.User != "" && !t.Exists(q.User) && !isExternal(q.User)
+}
+
+// orphanedQuotas returns the quotas that the next change deletes, because older releases did not delete them with their
+// users. That happens only once, so that Kafka's tools can set a quota before they create its user.
+func (t *Table) orphanedQuotas(level catalog.Level) []api.Quota {
+	if level < catalog.SafeDefaultsLevel || t.header.QuotasCleaned {
+		return nil
+	}
+	orphans := slices.DeleteFunc(t.quotas.List(), func(q api.Quota) bool { return !t.hasUnknownUser(q) })
+	return orphans[:min(len(orphans), maxOrphansPerChange)]
+}
+
+func (d *draft) deleteOrphanedQuotas() error {
+	orphans := d.orphanedQuotas(d.level)
+	if d.level >= catalog.SafeDefaultsLevel && len(orphans) < maxOrphansPerChange {
+		d.header.QuotasCleaned = true
+	}
+	return d.deleteQuotas(orphans)
+}
+
+// deleteQuotasOfDeletedUsers runs once for all changes of a request, because it has to search all quotas.
+func (d *draft) deleteQuotasOfDeletedUsers() error {
+	if len(d.deletedUsers) == 0 {
+		return nil
+	}
+	return d.deleteQuotas(slices.DeleteFunc(d.quotas.List(), func(q api.Quota) bool { return !d.deletedUsers[q.User] }))
+}
+
+func (d *draft) deleteQuotas(quotas []api.Quota) error {
+	for _, q := range quotas {
+		if err := d.write(quotaKey(q), nil); err != nil {
+			return err
+		}
 	}
 	return nil
 }

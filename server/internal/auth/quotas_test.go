@@ -6,6 +6,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/zue-log/zue/net/api"
+	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/storage/batch"
 )
@@ -16,7 +17,7 @@ func TestQuotaRecords(t *testing.T) {
 	entity := api.QuotaEntity{User: "bob", ClientID: "*"}
 	m := UserChange{Op: SetQuota, Quota: api.Quota{QuotaEntity: entity, Name: api.ProducerByteRate, Value: 1024}}
 	require.ErrorIs(t, tryChange(table, table.claim("bob", 0), m), errcode.ClusterForbidden)
-	records, err := table.Change([]UserChange{m}, table.claim("ann", 0))
+	records, err := table.Change([]UserChange{m}, table.claim("ann", 0), catalog.MaxLevel)
 	require.NoError(t, err)
 	const key = "quota\tproducer_byte_rate\tbob\t*\t"
 	require.Equal(t, batch.Record{Key: []byte(key), Value: []byte("1024")}, records[0])

@@ -14,6 +14,7 @@ import (
 	"strings"
 
 	"github.com/zue-log/zue/net/api"
+	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/storage/batch"
 )
 
@@ -41,6 +42,8 @@ type header struct {
 	Seed []byte `json:"seed"`
 	// Digest is the XOR of the hashes of all other current records.
 	Digest []byte `json:"digest"`
+	// QuotasCleaned says that [draft.deleteOrphanedQuotas] has finished.
+	QuotasCleaned bool `json:"quotas_cleaned,omitempty"`
 }
 
 // Intact reports whether the table has exactly the records that the leader had when it wrote the table's header.
@@ -90,12 +93,16 @@ type draft struct {
 	ownsQuotas bool             // the quotas are not shared
 	// written has the new value of each record that [draft.write] has changed, or nil if it has deleted the record.
 	written map[string][]byte
+
+	// The remaining fields are only for [Table.Change].
+	level        catalog.Level // the cluster's format level
+	deletedUsers map[string]bool
 }
 
 func (t *Table) edit() *draft {
 	c := *t
 	c.users, c.acls, c.tokens = cloneMap(t.users), cloneMap(t.acls), cloneMap(t.tokens)
-	return &draft{Table: &c, ownACLs: map[*aclSet]bool{}, written: map[string][]byte{}}
+	return &draft{Table: &c, ownACLs: map[*aclSet]bool{}, written: map[string][]byte{}, deletedUsers: map[string]bool{}}
 }
 
 // cloneMap is like [maps.Clone], but never returns nil.
@@ -240,7 +247,7 @@ func (t *Table) seal(values map[string][]byte) (records []batch.Record) {
 	for _, key := range slices.Sorted(maps.Keys(values)) {
 		records = append(records, batch.Record{Key: []byte(key), Value: values[key]})
 	}
-	h := header{Version: formatVersion, Seed: t.header.Seed, Digest: t.digest[:]}
+	h := header{Version: formatVersion, Seed: t.header.Seed, Digest: t.digest[:], QuotasCleaned: t.header.QuotasCleaned}
 	if h.Seed == nil {
 		h.Seed = make([]byte, seedBytes)
 		_, _ = rand.Read(h.Seed) // never fails

@@ -316,25 +316,32 @@ func (s *Store) saveAuthRequired(version uint64) error {
 }
 
 // Change commits changes to users atomically. This node must be the leader, and must have created the topic
-// with [TopicCreation]. The error is an [errcode.Error], or comes from [statelog.Follower.Write].
-func (s *Store) Change(ctx context.Context, changes []UserChange, author Identity) error {
+// with [TopicCreation]. It returns the table to which it has applied the changes. The error is an [errcode.Error], or
+// comes from [statelog.Follower.Write].
+func (s *Store) Change(ctx context.Context, changes []UserChange, author Identity) (before *Table, err error) {
+	var level catalog.Level
 	// The records are appended on condition that the log still has the version that they are based on.
-	err := s.topicReader.Write(ctx, func() (version uint64, records []batch.Record, err error) {
-		t, err := s.load()
+	err = s.topicReader.Write(ctx, func() (version uint64, records []batch.Record, err error) {
+		before, err = s.load()
 		if err != nil {
 			return 0, nil, err
 		}
-		records, err = t.Change(changes, author)
-		return t.version, records, err
+		level = s.node.Catalog().Level()
+		records, err = before.Change(changes, author, level)
+		return before.version, records, err
 	})
 	if err != nil {
-		return err
+		return nil, err
+	}
+	for _, q := range before.orphanedQuotas(level) {
+		s.logger.Warn("deleted the quota of a user that does not exist",
+			"entity", q.QuotaEntity.String(), "quota", string(q.Name), "value", q.Value)
 	}
 	// Before the change is acknowledged, write the file that keeps this node from forgetting it. If the table cannot be
 	// read, the node refuses clients anyway.
 	_, _, _ = s.updateCache()
 	s.saveVersion()
-	return nil
+	return before, nil
 }
 
 // DryRun reports whether [Store.Change] would change anything now, or else the error that it would return.
@@ -347,7 +354,7 @@ func (s *Store) DryRun(ctx context.Context, changes []UserChange, author Identit
 		return false, err
 	}
 	s.saveVersion() // as in Change, because the client may be retrying a change that was never acknowledged
-	records, err := t.Change(changes, author)
+	records, err := t.Change(changes, author, s.node.Catalog().Level())
 	return len(records) > 0, err
 }
 

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/zue-log/zue/net/api"
+	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/server/internal/errcode"
 )
 
@@ -23,6 +24,8 @@ var (
 type Token struct {
 	api.Token
 	Hash api.TokenHash `json:"hash"`
+	// CreatorID is the [User.ID] that the user CreatedBy had.
+	CreatorID string `json:"creator_id,omitempty"`
 }
 
 // token returns the user's token with a hash, or nil.
@@ -135,4 +138,37 @@ func (u *User) revokeToken(id string) error {
 	}
 	u.Tokens = slices.Delete(u.Tokens, at, at+1)
 	return nil
+}
+
+// creatorName returns the CreatedBy of a token that a client creates.
+func (d *draft) creatorName(author *Identity) string {
+	switch {
+	case d.level < catalog.SafeDefaultsLevel:
+		return ""
+	case author.isAdminKey():
+		return "@key"
+	}
+	return author.Name
+}
+
+// TokensCreatedBy returns the tokens that someone with a user's password may have created: those that the user has
+// created for itself or for others, and its own tokens whose creator is unknown. The result is never nil.
+func (t *Table) TokensCreatedBy(name string) []api.UserToken {
+	created := []api.UserToken{}
+	id := t.user(name).ID
+	for _, owner := range t.List() {
+		for _, token := range owner.Tokens {
+			isCreator := token.CreatedBy == name && token.CreatorID == id
+			mayBeCreator := token.CreatedBy == "" && owner.Name == name
+			if isCreator || mayBeCreator {
+				created = append(created, api.UserToken{User: owner.Name, Token: token.Token})
+			}
+		}
+	}
+	return created
+}
+
+// Revocation returns the change that revokes a token.
+func Revocation(token api.UserToken) UserChange {
+	return UserChange{Op: UserRevokeToken, Name: token.User, Token: api.Token{ID: token.ID}}
 }

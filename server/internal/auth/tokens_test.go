@@ -12,6 +12,7 @@ import (
 
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/scram"
+	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/server/internal/errcode"
 )
 
@@ -42,7 +43,7 @@ func byToken(t *testing.T, table *Table, text string) (forwarded Identity) {
 }
 
 func tryChange(table *Table, by Identity, changes ...UserChange) error {
-	_, err := table.Change(changes, by)
+	_, err := table.Change(changes, by, catalog.MaxLevel)
 	return err
 }
 
@@ -54,7 +55,7 @@ func TestTokenHasCurrentPermissionsUntilItExpires(t *testing.T) {
 		table := changed(t, &Table{}, add("root"), add("a"), create)
 		time.Sleep(time.Second)
 		table = changed(t, table, create) // a retry
-		require.Equal(t, []api.Token{{ID: create.TokenHash.ID(), Label: "ci", Created: time.UnixMilli(now).UTC(), Expires: create.Token.Expires}}, table.Describe("a").Tokens)
+		require.Equal(t, []api.Token{{ID: create.TokenHash.ID(), Label: "ci", CreatedBy: "@key", Created: time.UnixMilli(now).UTC(), Expires: create.Token.Expires}}, table.Describe("a").Tokens)
 
 		id := byToken(t, table, "t")
 		require.False(t, table.permissions(&id).Allows(api.PermissionRead, "x"))

@@ -21,10 +21,15 @@ import (
 
 // User is what the table knows about a user, apart from its ACLs. It is stored as JSON.
 type User struct {
-	Name        string             `json:"-"`
+	Name string `json:"-"`
+	// ID tells the user from deleted ones that had its name. It is random, and is set with the first password. It is
+	// empty if that was set below [catalog.SafeDefaultsLevel].
+	ID          string             `json:"id,omitempty"`
 	Credentials []scram.Credential `json:"credentials,omitempty"` // sorted by mechanism
 	Roles       []string           `json:"roles,omitempty"`       // sorted
 	Tokens      []Token            `json:"tokens,omitempty"`      // the oldest first
+	// FromKafka says that Kafka's protocol has set all of the credentials, so that they may have different passwords.
+	FromKafka bool `json:"from_kafka,omitempty"`
 
 	stored []byte // the value of the user's record
 }
@@ -90,7 +95,7 @@ func (t *Table) acceptsCertificate(name string) bool {
 
 func isBuiltIn(role string) bool { return role == api.AdminRole || role == api.MonitorRole }
 
-// List returns the users that have a password, a role or a token, sorted by name. The caller must not modify them.
+// List returns the users that have more than ACLs, sorted by name. The caller must not modify them.
 func (t *Table) List() []*User {
 	return slices.SortedFunc(maps.Values(t.users), func(a, b *User) int { return strings.Compare(a.Name, b.Name) })
 }

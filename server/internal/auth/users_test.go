@@ -9,6 +9,7 @@ import (
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/scram"
 	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/server/internal/errcode"
 )
 
@@ -56,7 +57,13 @@ func assign(name, role string) UserChange { return UserChange{Op: AssignRole, Na
 // changed makes changes in one step, and returns the table that a node builds from their records.
 func changed(t testing.TB, table *Table, changes ...UserChange) *Table {
 	t.Helper()
-	records, err := table.Change(changes, byKey)
+	return changedBy(t, table, byKey, catalog.MaxLevel, changes...)
+}
+
+// changedBy is like changed, for any author and format level.
+func changedBy(t testing.TB, table *Table, author Identity, level catalog.Level, changes ...UserChange) *Table {
+	t.Helper()
+	records, err := table.Change(changes, author, level)
 	require.NoError(t, err)
 	d := table.edit()
 	for _, r := range records {
@@ -123,7 +130,7 @@ func TestUsersWithoutPasswords(t *testing.T) {
 	require.False(t, table.claim("CN=a", scram.SHA256).Exists)
 	id := table.claim("CN=a", 0)
 	require.True(t, table.permissions(&id).Allows(api.PermissionRead, "x"))
-	_, err := table.Change([]UserChange{acl("CN=a", api.PermissionWrite, "x")}, id.Author())
+	_, err := table.Change([]UserChange{acl("CN=a", api.PermissionWrite, "x")}, id.Author(), catalog.MaxLevel)
 	require.ErrorIs(t, err, errcode.ClusterForbidden)
 
 	table = changed(t, table, UserChange{Op: UserDeleteCredential, Name: "CN=a", Mechanism: scram.SHA512})
@@ -165,11 +172,11 @@ func TestInvalidChanges(t *testing.T) {
 		{Op: UserDelete, Name: "root"}, {Op: UnassignRole, Name: "root", Role: api.AdminRole},
 		revoke(grant("root", api.PermissionRead, "a")),
 	} {
-		_, err := table.Change([]UserChange{add("half"), m}, byKey)
+		_, err := table.Change([]UserChange{add("half"), m}, byKey, catalog.MaxLevel)
 		require.ErrorAs(t, err, new(*errcode.Error), "%+v", m)
 	}
 	require.Equal(t, before, table.Summary())
-	_, err := new(Table).Change([]UserChange{acl("a", api.PermissionRead, "a")}, byKey)
+	_, err := new(Table).Change([]UserChange{acl("a", api.PermissionRead, "a")}, byKey, catalog.MaxLevel)
 	require.ErrorIs(t, err, errcode.UnknownUser, "an ACL would require authentication without an administrator")
 }
 

@@ -111,7 +111,7 @@ func (c *Caller) recordChange(kind ChangeKind, events []Event, change func() err
 	if diskFull || b.auditTooLarge() {
 		budget = b.audit.reserveBudget
 	}
-	account := string(kind) + " " + c.Requester().User
+	account := string(kind) + " " + c.UsageKey(c.Requester().User)
 	switch {
 	case kind == Routine && (diskFull || !budget.Allows(account)):
 		c.CountChange(events[0].name, describeAttrs(events[0].attrs[:2]))

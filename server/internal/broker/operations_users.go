@@ -23,6 +23,7 @@ func (b *Broker) handleUsers() {
 	Handle(b, api.ListUsers, listUsers)
 	Handle(b, api.AddUser, setPassword(auth.UserAdd))
 	Handle(b, api.SetPassword, setPassword(auth.UserPassword))
+	Handle(b, api.ResetPassword, resetPassword)
 	Handle(b, api.DeleteUser, deleteUser)
 	Handle(b, api.CreateACLs, changeACLs(auth.CreateACL))
 	Handle(b, api.DeleteACLs, changeACLs(auth.DeleteACL))
@@ -126,24 +127,74 @@ func explainAccess(c *Caller, q api.AccessQuery) (api.Decision, error) {
 // setPassword returns the handler that adds a user or changes a password, depending on op.
 func setPassword(op auth.UserOp) func(*Caller, api.Password) (api.None, error) {
 	return func(c *Caller, in api.Password) (done api.None, err error) {
-		change := auth.UserChange{Op: op, Name: in.User, Credentials: in.Credentials}
-		if err := c.CheckChange(change, c.author()); err != nil { // before the slow hashing
+		change, err := c.passwordChange(op, in)
+		if err != nil {
 			return done, err
-		}
-		if (in.Password == "") == (len(in.Credentials) == 0) {
-			return done, errcode.New(errcode.InvalidUser, "user %.100q needs either a password or credentials", in.User)
-		}
-		if in.Password != "" {
-			// Hashing a password is slow, so it takes one of the user's few slots for changes.
-			leave, err := c.Meter.EnterChange()
-			if err != nil {
-				return done, err
-			}
-			change.Credentials = scram.NewCredentials(in.Password)
-			leave()
 		}
 		return done, c.ChangeUsers(change)
 	}
+}
+
+// passwordChange returns the change that adds a user or changes a password, if the caller may make it.
+func (c *Caller) passwordChange(op auth.UserOp, in api.Password) (auth.UserChange, error) {
+	change := auth.UserChange{Op: op, Name: in.User, Credentials: in.Credentials}
+	if err := c.CheckChange(change, c.author()); err != nil { // before the slow hashing
+		return change, err
+	}
+	if (in.Password == "") == (len(in.Credentials) == 0) {
+		return change, errcode.New(errcode.InvalidUser, "user %.100q needs either a password or credentials", in.User)
+	}
+	if in.Password != "" {
+		// Hashing a password is slow, so it takes one of the user's few slots for changes.
+		leave, err := c.Meter.EnterChange()
+		if err != nil {
+			return change, err
+		}
+		defer leave()
+		change.Credentials = scram.NewCredentials(in.Password)
+	}
+	return change, nil
+}
+
+// resetPassword changes a password, and revokes the tokens that the user has created in the same log entry.
+func resetPassword(c *Caller, in api.PasswordReset) (revoked api.RevokedTokens, err error) {
+	change, err := c.passwordChange(auth.UserPassword, api.Password(in))
+	if err != nil {
+		return revoked, err
+	}
+	if !c.Leads() && c.broker.catalog.Level() < catalog.SafeDefaultsLevel {
+		return c.resetPasswordOnOlderLeader(change)
+	}
+	change.RevokeTokens = true
+	return c.changeUsers([]auth.UserChange{change})
+}
+
+// resetPasswordOnOlderLeader names each token itself, because the leader may not know [auth.UserChange.RevokeTokens].
+func (c *Caller) resetPasswordOnOlderLeader(password auth.UserChange) (revoked api.RevokedTokens, err error) {
+	if revoked.Tokens, err = c.broker.newestTokensCreatedBy(password.Name); err != nil {
+		return revoked, err
+	}
+	if err := c.ChangeUsers(withRevocations([]auth.UserChange{password}, revoked.Tokens)...); err != nil {
+		return revoked, err
+	}
+	if missed, err := c.broker.newestTokensCreatedBy(password.Name); err != nil || len(missed) > 0 {
+		return revoked, errcode.New(errcode.InvalidUser,
+			"the password of %s was changed, but a token that was created meanwhile may still be valid: change it again",
+			password.Name)
+	}
+	return revoked, nil
+}
+
+// newestTokensCreatedBy catches up with the leader, and returns [auth.Table.TokensCreatedBy].
+func (b *Broker) newestTokensCreatedBy(user string) ([]api.UserToken, error) {
+	if _, err := b.readIndex(b.Limits.Stopping); err != nil {
+		return nil, err
+	}
+	t, err := b.userTable()
+	if err != nil {
+		return nil, err
+	}
+	return t.TokensCreatedBy(user), nil
 }
 
 func deleteUser(c *Caller, in api.UserName) (api.None, error) {
@@ -217,44 +268,72 @@ const maxUserChanges = 10_000
 func (c *Caller) author() *auth.Identity { return cmp.Or(c.id, &auth.Identity{Name: "@server"}) }
 
 // commitUsers is the internal operation that asks the leader to change users.
-var commitUsers = api.Op[[]auth.UserChange, api.None]{Name: "user.commit", OnLeader: true}
+var commitUsers = api.Op[[]auth.UserChange, api.RevokedTokens]{Name: "user.commit", OnLeader: true}
 
 // commitUsers applies changes to users on the leader, and makes them durable. It does not check permissions itself:
 // [auth.Store.Change] does so against the same version of the user table that it modifies.
-func (c *Caller) commitUsers(changes []auth.UserChange) (done api.None, err error) {
+func (c *Caller) commitUsers(changes []auth.UserChange) (revoked api.RevokedTokens, err error) {
 	b := c.broker
 	// A cluster with users needs a strong cluster secret. Without one, any host could pose as a node.
 	if err := b.Keys.CheckStrong(); err != nil && !b.Cluster.Alone() {
-		return done, err
+		return revoked, err
 	}
-	err = c.appendUserChanges(changes)
-	for _, m := range changes {
+	before, err := c.appendUserChanges(changes)
+	if err == nil {
+		revoked.Tokens = revokedByPasswords(before, changes)
+	}
+	for _, m := range withRevocations(changes, revoked.Tokens) {
 		b.LogChange(c.Requester(), err, userEvents[m.Op], userAttrs(m)...)
 	}
 	switch {
 	// A change is appended only if no other one has been appended since the user table was read.
 	case errors.Is(err, storage.ErrNotAtEnd):
-		return done, errcode.New(errcode.Overloaded, "the users have changed in the meantime: retry")
+		return revoked, errcode.New(errcode.Overloaded, "the users have changed in the meantime: retry")
 	case errors.Is(err, storage.ErrTooLarge):
-		return done, errcode.New(errcode.InvalidUser,
+		return revoked, errcode.New(errcode.InvalidUser,
 			"the change is too large for one step: change fewer users, for example by unassigning a role from some")
 	case err != nil:
-		return done, err
+		return revoked, err
 	}
 	// If recovery dropped the change, as unsynced or as a torn write, a revoked permission would come back.
-	return done, b.Log.SyncDurableIndex()
+	return revoked, b.Log.SyncDurableIndex()
 }
 
-// appendUserChanges commits changes to users after their audit records.
-func (c *Caller) appendUserChanges(changes []auth.UserChange) error {
+// revokedByPasswords returns the tokens of a table that changes of passwords revoke. The result is never nil.
+func revokedByPasswords(t *auth.Table, changes []auth.UserChange) []api.UserToken {
+	revoked := []api.UserToken{}
+	for _, m := range changes {
+		if m.RevokeTokens {
+			revoked = append(revoked, t.TokensCreatedBy(m.Name)...)
+		}
+	}
+	return revoked
+}
+
+// withRevocations returns changes, followed by the revocation of each token.
+func withRevocations(changes []auth.UserChange, tokens []api.UserToken) []auth.UserChange {
+	all := slices.Clone(changes)
+	for _, token := range tokens {
+		all = append(all, auth.Revocation(token))
+	}
+	return all
+}
+
+// appendUserChanges commits changes to users after their audit records. It returns the table from before the changes.
+func (c *Caller) appendUserChanges(changes []auth.UserChange) (before *auth.Table, err error) {
 	b := c.broker
-	events := make([]Event, len(changes))
-	for i, m := range changes {
+	for _, m := range changes {
 		// The node that has forwarded the changes may have outdated permissions.
 		if err := c.CheckChange(m, c.author()); err != nil {
-			return err
+			return nil, err
 		}
-		events[i] = Event{name: userEvents[m.Op], attrs: userAttrs(m)}
+	}
+	if before, err = b.userTable(); err != nil {
+		return nil, err
+	}
+	var events []Event
+	for _, m := range withRevocations(changes, revokedByPasswords(before, changes)) {
+		events = append(events, Event{name: userEvents[m.Op], attrs: userAttrs(m)})
 	}
 	// Requests that change nothing must not let users fill the disk, or begin the audit log of a cluster without users.
 	_, hasUsersTopic := b.catalog.Lookup(wire.UsersTopic)
@@ -264,54 +343,63 @@ func (c *Caller) appendUserChanges(changes []auth.UserChange) error {
 			c.countAccess(audit.FailedChange, events[0].name, describeAttrs(events[0].attrs))
 		}
 		if !effective {
-			return err
+			return before, err
 		}
 	}
 	if !hasUsersTopic {
 		// The topic of the users makes clients authenticate. Create it first, so that anonymous clients cannot read the
 		// first audit record. If the creation is refused, the change below reports that.
 		if _, err := b.Node.ChangeTopics(b.Limits.Aborted, []catalog.Change{auth.TopicCreation()}); err != nil {
-			return err
+			return nil, err
 		}
 	}
-	change := func() error { return b.Users.Change(b.Limits.Aborted, changes, *c.author()) }
-	return c.recordChange(Ordinary, events, change)
+	err = c.recordChange(Ordinary, events, func() (err error) {
+		before, err = b.Users.Change(b.Limits.Aborted, changes, *c.author())
+		return err
+	})
+	return before, err
 }
 
 // ChangeUsers applies changes to users atomically. [auth.Authorizer.CheckChange] defines the required permissions. A
 // follower forwards the changes to the leader, and waits until it has replicated them.
 func (c *Caller) ChangeUsers(changes ...auth.UserChange) error {
+	_, err := c.changeUsers(changes)
+	return err
+}
+
+// changeUsers is [Caller.ChangeUsers], and returns the tokens that new passwords have revoked.
+func (c *Caller) changeUsers(changes []auth.UserChange) (revoked api.RevokedTokens, err error) {
 	b := c.broker
 	by := c.author()
 	for _, m := range changes {
 		// Validate before forwarding, because encoding the change as JSON would alter invalid text.
 		if err := cmp.Or(c.CheckChange(m, by), auth.Validate(m)); err != nil {
-			return err
+			return revoked, err
 		}
 	}
 	if len(changes) == 0 {
-		return nil
+		return revoked, nil
 	}
 	if len(changes) > maxUserChanges {
-		return errcode.New(errcode.InvalidUser, "%s of users and ACLs: a request can make at most %d",
+		return revoked, errcode.New(errcode.InvalidUser, "%s of users and ACLs: a request can make at most %d",
 			units.Count(len(changes), "change"), maxUserChanges)
 	}
 	// Each user may have only a few changes in progress.
 	leave, err := c.Meter.EnterChange()
 	if err != nil {
-		return err
+		return revoked, err
 	}
 	defer leave()
-	_, forwarded, err := callOnce(c, commitUsers, changes)
+	revoked, forwarded, err := callOnce(c, commitUsers, changes)
 	if err != nil {
-		return err
+		return revoked, err
 	}
 	if forwarded {
 		// Catch up and reload the users, so that the client's next request to this node sees the change.
 		_, _ = b.readIndex(b.Limits.Stopping) // the change is committed even if this fails
 		_, _ = b.userTable()
 	}
-	return nil
+	return revoked, nil
 }
 
 // userEvents maps each kind of user change to the message of its audit line.

@@ -56,13 +56,21 @@ func (c *Caller) rate(name api.QuotaName) api.Quota {
 	return c.broker.Users.Quotas().Rate(name, c.id.Name, c.Meter.ClientID)
 }
 
+// bucketOf returns the caller's byte rate in the form that selects its token bucket.
+func (c *Caller) bucketOf(q api.Quota) api.Quota {
+	if q.User != "" {
+		q.User = c.UsageKey(q.User)
+	}
+	return q
+}
+
 // takeQuota charges n bytes and returns 0, or else returns for how long the caller is over its rate.
 func (c *Caller) takeQuota(name api.QuotaName, n int) time.Duration {
 	q := c.rate(name)
 	if q.Value == 0 {
 		return 0
 	}
-	return c.broker.traffic.buckets.Take(q, c.id.Name, n)
+	return c.broker.traffic.buckets.Take(c.bucketOf(q), c.id.Name, n)
 }
 
 func (c *Caller) countThrottled() { c.broker.traffic.users.Of(c.id.Name).Throttled.Add(1) }
@@ -238,7 +246,7 @@ func (c *Caller) ChargeRead(p PartitionRef, n int) error {
 // The caller's next read is throttled until it has paid.
 func (c *Caller) ChargeReadWork(n int) {
 	if q := c.rate(api.ConsumerByteRate); q.Value != 0 {
-		c.broker.traffic.buckets.Charge(q, c.id.Name, n)
+		c.broker.traffic.buckets.Charge(c.bucketOf(q), c.id.Name, n)
 	}
 }
 

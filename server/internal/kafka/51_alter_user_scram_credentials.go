@@ -21,7 +21,8 @@ import (
 //
 //   - Only a client that has authenticated with the cluster secret or admin.key can add the first user, who becomes an
 //     administrator.
-//   - Connections that authenticated with the old credential lose their authentication.
+//   - Connections that authenticated with the old credential lose their authentication. Tokens stay valid.
+//   - If Zue has derived the user's credentials from one password, setting one mechanism deletes the other.
 func init() {
 	register(requestType{
 		key: kmsg.AlterUserSCRAMCredentials, minVersion: 0, maxVersion: 0,

@@ -21,8 +21,8 @@ func (a *app) tokenCommand() *cobra.Command {
 		Use:   "token",
 		Short: "Create, list and revoke tokens for the HTTP API",
 		Long: `A token authenticates HTTP requests with the permissions of its user, except that it cannot be used to
-change users or tokens. Users manage their own tokens, and administrators manage all tokens. Changing a password does
-not revoke the user's tokens.`,
+change users or tokens. Users manage their own tokens, and administrators manage all tokens. "zue-client user password"
+revokes the tokens that a user has created.`,
 		Example: `  TOKEN=$(zue-client token create --expires 720h --user shop)
   zue-client token list --user shop`,
 	})

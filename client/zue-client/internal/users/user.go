@@ -40,25 +40,62 @@ A new password is read from the terminal, or from the first line of standard inp
 		example := "  zue-client user " + name + " shop --user root"
 		return a.withAction(&cobra.Command{Use: name, Short: short, Example: example}, prepare, "name")
 	}
-	add := sub("add", "Add a user", a.withNewPassword("added user", a.addUser))
+	add := sub("add", "Add a user", a.withNewPassword(a.addUser))
 	add.Long, add.Example = cmd.Long, cmd.Example
 	deleteUser := func(_ *cobra.Command, args []string) (userAction, error) {
 		return func(ctx context.Context, c *client.Client) error {
 			return a.userChanged(c.DeleteUser(ctx, args[0]), "deleted user", args[0])
 		}, nil
 	}
-	remove := sub("delete", "Delete a user and their tokens, and end their sessions", deleteUser)
+	remove := sub("delete", "Delete a user with their ACLs, tokens and quotas, and end their sessions", deleteUser)
 	remove.Aliases = []string{"rm"}
-	password := sub("password", "Change a user's password, which ends their sessions but keeps their tokens",
-		a.withNewPassword("changed the password of", (*client.Client).SetPassword))
 	list := a.withAction(&cobra.Command{
 		Use:     "list",
 		Aliases: []string{"ls"},
 		Short:   "List the users and their permissions",
 		Example: "  zue-client user list --user root",
 	}, func(*cobra.Command, []string) (userAction, error) { return a.listUsers, nil })
-	cmd.AddCommand(add, remove, password, list)
+	cmd.AddCommand(add, remove, a.passwordCommand(), list)
 	return cmd
+}
+
+func (a *app) passwordCommand() *cobra.Command {
+	var keepTokens bool
+	change := func(ctx context.Context, c *client.Client, name, password string) (err error) {
+		revoked := []api.UserToken{}
+		if keepTokens {
+			err = c.SetPassword(ctx, name, password)
+		} else {
+			revoked, err = c.ResetPassword(ctx, name, password)
+		}
+		if err != nil {
+			return err
+		}
+		return a.printNewPassword(name, revoked)
+	}
+	cmd := a.withAction(&cobra.Command{
+		Use:   "password",
+		Short: "Change a user's password, end their sessions, and revoke the tokens that they have created",
+		Long: `password changes a user's password, and ends their sessions. Because a thief of the old password may have
+created tokens, it also revokes and lists the tokens that the user has created, for themselves or for others. Tokens that
+another administrator has created for the user stay valid.`,
+		Example: `  zue-client user password shop --user root
+  zue-client user password root --keep-tokens --user root`,
+	}, a.withNewPassword(change), "name")
+	cmd.Flags().BoolVar(&keepTokens, "keep-tokens", false, "revoke no tokens, for a routine change of the password")
+	return cmd
+}
+
+func (a *app) printNewPassword(name string, revoked []api.UserToken) error {
+	text := "changed the password of " + name + "\n"
+	for _, token := range revoked {
+		line := fmt.Sprintf("revoked token %s of %s", token.ID, token.User)
+		if token.Label != "" {
+			line += " (" + token.Label + ")"
+		}
+		text += cli.Printable(line) + "\n"
+	}
+	return a.Print(text, map[string]any{"user": name, "revoked_tokens": revoked})
 }
 
 // withAction sets up cmd to call prepare, connect to the server, and run the action that prepare has returned. names
@@ -79,24 +116,22 @@ func (a *app) withAction(cmd *cobra.Command, prepare prepareFunc, names ...strin
 }
 
 // withNewPassword returns the implementation of a command that reads a new password, and calls setPassword with the
-// user's name and that password. successText begins the message that it prints, such as "added user".
-func (a *app) withNewPassword(
-	successText string, setPassword func(*client.Client, context.Context, string, string) error,
-) prepareFunc {
+// user's name and that password.
+func (a *app) withNewPassword(setPassword func(context.Context, *client.Client, string, string) error) prepareFunc {
 	return func(cmd *cobra.Command, args []string) (userAction, error) {
 		password, err := a.newPassword(cmd.Context(), args[0])
 		if err == nil {
 			err = program.CheckPassword(password)
 		}
 		return func(ctx context.Context, c *client.Client) error {
-			return a.userChanged(setPassword(c, ctx, args[0], password), successText, args[0])
+			return setPassword(ctx, c, args[0], password)
 		}, err
 	}
 }
 
 // addUser adds a user, and warns if the user has no permissions. A new user has permissions only if it is the cluster's
 // first, or if an existing ACL names it.
-func (a *app) addUser(c *client.Client, ctx context.Context, name, password string) error {
+func (a *app) addUser(ctx context.Context, c *client.Client, name, password string) error {
 	if err := c.AddUser(ctx, name, password); err != nil {
 		return err
 	}
@@ -107,7 +142,7 @@ func (a *app) addUser(c *client.Client, ctx context.Context, name, password stri
 			a.Warn(`user %s has no permissions yet: add some with "zue-client grant"`, name)
 		}
 	}
-	return nil
+	return a.userChanged(nil, "added user", name)
 }
 
 // newPassword reads a new password for a user. On a terminal it asks twice; otherwise it reads a line of standard

@@ -64,6 +64,12 @@ async function requestTokens(grant) {
   save("tokens", { access_token, refresh_token });
 }
 
+// endSession shows the login page with a message, even if a refused request has just opened that page.
+export function endSession(message) {
+  showLogin();
+  patch($("#login .problem"), message);
+}
+
 // showLogin replaces the console with the login page. Its result never settles, because a login reloads the page.
 function showLogin(reason) {
   if ($("#login")) return never;

@@ -5,7 +5,7 @@ import { $, badge, button, card, code, command, commas, el, emptyState, heading,
 import { openNote } from "./form.js";
 import { moment } from "./format.js";
 import { health, onHealth, serverNow } from "./health.js";
-import { passwordUser } from "./login.js";
+import { endSession, passwordUser } from "./login.js";
 import {
   aclCard, aclSummary, aclText, confirmUnassign, confirmUserChange, getAll, noUsers, openAssign, openGrant, openUserForm, roleSummary,
 } from "./principals.js";
@@ -86,16 +86,20 @@ function abilities({ name, may_change }, { user: self, permissions }) {
 
 function openPassword(view, name) {
   const form = openUserForm("password-form", async (fields, send) => {
-    await send("POST", checkedPath("users", name, "password"), { password: newPassword(fields) });
-    notify(`Changed the password of ${name}.`);
-    view.refresh(); // a new password of the console's own user ends the session
+    const route = fields.keepTokens.checked ? ["password"] : ["password", "reset"];
+    const result = await send("POST", checkedPath("users", name, ...route), { password: newPassword(fields) });
+    const revoked = (result?.revoked_tokens ?? []).map((t) => `${t.id} of ${t.user}` + (t.label && ` (${t.label})`));
+    const message = `Changed the password of ${name}.` + (revoked.length > 0 ? ` Revoked these tokens: ${revoked.join(", ")}.` : "");
+    if (name === passwordUser()) return endSession(message); // the server has ended it
+    notify(message);
+    view.refresh();
   });
   $(".subject", form).textContent = name;
 }
 
 function confirmDelete(view, name) {
   const own = name === health.cluster.user && el("b", { class: "bad" }, " This is your own user.");
-  const consequence = ["This deletes ", el("b", {}, name), " with its ACLs and tokens. Its clients lose their access at once.", own];
+  const consequence = ["This deletes ", el("b", {}, name), " with its ACLs, tokens and quotas. Its clients lose their access at once.", own];
   const question = { title: "Delete a user", consequence, action: "Delete", name, leadsTo: "#/users" };
   confirmUserChange(view, question, ["DELETE", ["users", name]], `Deleted the user ${name}.`);
 }
