@@ -29,13 +29,12 @@ func (c *Client) SetPassword(ctx context.Context, name, password string) error {
 
 // ResetPassword is like [Client.SetPassword], but in the same step revokes the tokens that the user has created, for
 // itself or for others, and returns them. A token of the user whose creator is unknown counts as one of these.
-func (c *Client) ResetPassword(ctx context.Context, name, password string) ([]api.UserToken, error) {
+func (c *Client) ResetPassword(ctx context.Context, name, password string) (api.RevokedTokens, error) {
 	if password == "" {
-		return nil, &OpError{Op: opChangeUser, Address: c.Address(), Err: errEmptyPassword}
+		return api.RevokedTokens{}, &OpError{Op: opChangeUser, Address: c.Address(), Err: errEmptyPassword}
 	}
 	reset := api.PasswordReset{User: name, Credentials: scram.NewCredentials(password)}
-	revoked, err := callAs(ctx, c, errorContext{op: opChangeUser}, api.ResetPassword, reset)
-	return revoked.Tokens, err
+	return callAs(ctx, c, errorContext{op: opChangeUser}, api.ResetPassword, reset)
 }
 
 var errEmptyPassword = errors.New("the password must not be empty")

@@ -98,6 +98,8 @@ func (PasswordReset) Repeatable() bool { return false }
 // RevokedTokens is the result of [ResetPassword].
 type RevokedTokens struct {
 	Tokens []UserToken `json:"revoked_tokens" doc:"Sorted by user, and then the oldest first."`
+	// Doubtful is 0 unless the user is an administrator, because nobody else can create tokens for other users.
+	Doubtful int `json:"doubtful_tokens,omitempty" doc:"The number of other users' tokens that stay valid, but whose creator is unknown and may be this user."`
 }
 
 // UserToken is a token with the user as whom it authenticates.

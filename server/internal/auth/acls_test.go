@@ -144,7 +144,7 @@ func TestGolden(t *testing.T) {
 	}
 	u, m := d.copyUser("al"), withDetails(createToken("al", "zue_example"), "ci", 2000)
 	m.Token.Roles = []string{"r"}
-	require.NoError(t, d.createToken(u, Token{Token: m.Token, Hash: m.TokenHash}, time.UnixMilli(1000)))
+	require.NoError(t, d.createToken(u, Token{m.Token, m.TokenHash}, time.UnixMilli(1000)))
 	require.NoError(t, d.saveUser(u))
 	require.Equal(t, fmt.Sprintf("%s", golden), fmt.Sprintf("%s", compacted(nil, d.seal(d.written))))
 }

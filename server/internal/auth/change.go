@@ -193,7 +193,7 @@ func (d *draft) change(m UserChange) error {
 		}
 	}
 	u := d.copyUser(m.Name)
-	isFirstPassword := u.ID == "" && len(u.Credentials) == 0 && len(m.Credentials) > 0
+	isFirstPassword := !u.hasHadPassword() && len(m.Credentials) > 0
 	if isFirstPassword && d.level >= catalog.SafeDefaultsLevel {
 		u.ID = rand.Text()
 	}
@@ -216,12 +216,13 @@ func isExternal(name string) bool {
 func (t *Table) copyUser(name string) *User {
 	u := t.user(name)
 	return &User{
-		Name:        name,
-		ID:          u.ID,
-		Credentials: slices.Clone(u.Credentials),
-		Roles:       slices.Clone(u.Roles),
-		Tokens:      slices.Clone(u.Tokens),
-		FromKafka:   u.FromKafka,
+		Name:         name,
+		ID:           u.ID,
+		Credentials:  slices.Clone(u.Credentials),
+		Roles:        slices.Clone(u.Roles),
+		Tokens:       slices.Clone(u.Tokens),
+		FromKafka:    u.FromKafka,
+		LostPassword: u.LostPassword,
 	}
 }
 
@@ -232,11 +233,10 @@ func (d *draft) saveUser(u *User) error {
 	exists := hasPasswordOrRole || d.acls[Principal{Name: u.Name}].allowsSomething()
 	// Kafka's tools delete a user by deleting its password and its ACLs. A user that has never had a password keeps its
 	// quotas, because its ACLs may just be being replaced.
-	hadPassword := u.ID != "" || len(d.user(u.Name).Credentials) > 0
-	if !exists && hadPassword {
+	if !exists && d.user(u.Name).hasHadPassword() {
 		d.deletedUsers[u.Name] = true
 	}
-	isEmpty := !hasPasswordOrRole && len(u.Tokens) == 0 && u.ID == ""
+	isEmpty := !hasPasswordOrRole && len(u.Tokens) == 0 && !u.LostPassword
 	if !exists || isEmpty {
 		return d.write(userKey(u.Name), nil)
 	}
@@ -265,6 +265,7 @@ func (d *draft) changeUser(u *User, m UserChange) error {
 		u.deleteCredential(m.Mechanism)
 		if hadPassword && len(u.Credentials) == 0 { // this is how Kafka's tools lock a user out
 			u.Tokens = nil
+			u.LostPassword = d.level >= catalog.SafeDefaultsLevel
 		}
 	case UserDelete:
 		*u = User{Name: u.Name}
@@ -275,8 +276,7 @@ func (d *draft) changeUser(u *User, m UserChange) error {
 	case UnassignRole:
 		return u.unassignRole(m.Role)
 	case UserCreateToken:
-		token := Token{Token: m.Token, Hash: m.TokenHash, CreatorID: d.user(m.Token.CreatedBy).ID}
-		return d.createToken(u, token, time.Now())
+		return d.createToken(u, Token{m.Token, m.TokenHash}, time.Now())
 	case UserRevokeToken:
 		return u.revokeToken(m.Token.ID)
 	}
@@ -285,13 +285,10 @@ func (d *draft) changeUser(u *User, m UserChange) error {
 
 // setFromKafka replaces the credentials of some mechanisms, and deletes those that Zue has derived from a password.
 func (u *User) setFromKafka(credentials []scram.Credential, level catalog.Level) {
-	canMark := level >= catalog.SafeDefaultsLevel
-	// Without the mark, a tool that chooses the same parameters as Zue must still be able to add a second mechanism.
-	mayBeDerived := !u.FromKafka && (canMark || len(u.Credentials) > 1)
-	if mayBeDerived {
+	if !u.FromKafka {
 		u.Credentials = slices.DeleteFunc(u.Credentials, hasZuesParameters)
 	}
-	u.FromKafka = canMark
+	u.FromKafka = level >= catalog.SafeDefaultsLevel
 	for _, c := range credentials {
 		u.deleteCredential(c.Mechanism)
 		u.Credentials = append(u.Credentials, c)

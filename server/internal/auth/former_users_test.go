@@ -29,10 +29,6 @@ func rateFromKafka(name string) UserChange {
 }
 
 func TestTokensThatANewPasswordRevokes(t *testing.T) {
-	addAnn := []UserChange{add("ann"), assign("ann", api.AdminRole)}
-	byAnn := func(table *Table, changes ...UserChange) *Table {
-		return changedBy(t, table, table.claim("ann", 0), catalog.MaxLevel, changes...)
-	}
 	afterReset := func(table *Table) (valid []string) {
 		table = changed(t, table, UserChange{Op: UserPassword, Name: "ann", Credentials: zuesCredentials, RevokeTokens: true})
 		for _, text := range []string{"old own", "old other", "own", "other", "issued"} {
@@ -42,18 +38,17 @@ func TestTokensThatANewPasswordRevokes(t *testing.T) {
 		}
 		return valid
 	}
-	table := changedBy(t, &Table{}, byKey, oldLevel, add("root"), add("shop"), addAnn[0], addAnn[1],
+	table := changedBy(t, &Table{}, byKey, oldLevel, add("root"), add("shop"), add("ann"), assign("ann", api.AdminRole),
 		createToken("ann", "old own"), createToken("shop", "old other"))
 	table = changed(t, table, createToken("ann", "issued"))
 	forged := createToken("ann", "own")
 	forged.Token.CreatedBy = "root"
-	table = byAnn(table, forged, createToken("shop", "other"))
+	table = changedBy(t, table, table.claim("ann", 0), catalog.MaxLevel, forged, createToken("shop", "other"))
 	require.Equal(t, []string{"old other", "issued"}, afterReset(table))
 
 	require.Len(t, changed(t, table, setFromKafka("ann", credential(scram.SHA256))).tokens, 5, "Kafka's protocol keeps them")
-
-	table = changed(t, changed(t, table, UserChange{Op: UserDelete, Name: "ann"}), addAnn...)
-	require.Equal(t, []string{"old other", "other"}, afterReset(table), "another user with this name has created them")
+	require.Equal(t, 1, table.CountDoubtfulTokens("ann"))
+	require.Zero(t, table.CountDoubtfulTokens("shop"))
 }
 
 func TestKafkaDeletesOnlyCredentialsThatZueHasDerived(t *testing.T) {
@@ -65,13 +60,13 @@ func TestKafkaDeletesOnlyCredentialsThatZueHasDerived(t *testing.T) {
 		atOldLevel, atNewLevel changes
 		want                   int
 	}{
-		"old level":                   {changes{addWithPassword("a"), sha512}, nil, 1},
-		"user of the old level":       {changes{addWithPassword("a")}, changes{sha256}, 1},
-		"both set again":              {nil, changes{addWithPassword("a"), sha256, sha512, sha256}, 2},
-		"Kafka's at the old level":    {changes{sha256, sha512}, changes{sha256}, 2},
-		"Zue's parameters":            {nil, changes{likeZue256, likeZue512, likeZue256}, 2},
-		"Zue's parameters, old level": {changes{likeZue256, likeZue512}, nil, 2},
-		"Zue's password in between":   {nil, changes{sha256, password, sha512}, 1},
+		"old level":                 {changes{addWithPassword("a"), sha512}, nil, 1},
+		"user of the old level":     {changes{addWithPassword("a")}, changes{sha256}, 1},
+		"both set again":            {nil, changes{addWithPassword("a"), sha256, sha512, sha256}, 2},
+		"Kafka's at the old level":  {changes{sha256, sha512}, changes{sha256}, 2},
+		"Zue's parameters":          {nil, changes{likeZue256, likeZue512, likeZue256}, 2},
+		"deleted and set again":     {changes{addWithPassword("a"), {Op: UserDeleteCredential, Name: "a", Mechanism: scram.SHA512}, sha512}, nil, 1},
+		"Zue's password in between": {nil, changes{sha256, password, sha512}, 1},
 	} {
 		table := changedBy(t, changed(t, &Table{}, add("root")), byKey, oldLevel, c.atOldLevel...)
 		require.Len(t, changed(t, table, c.atNewLevel...).user("a").Credentials, c.want, name)
@@ -123,6 +118,7 @@ func TestDelegationEndsWithItsUser(t *testing.T) {
 		require.NoError(t, errAfter(UserChange{Op: UserPassword, Name: "a", Credentials: zuesCredentials}))
 		require.NoError(t, errAfter(setFromKafka("a", credential(scram.SHA512))))
 		require.NoError(t, errAfter(dropPassword))
+		require.NoError(t, errAfter(dropPassword, setFromKafka("a", credential(scram.SHA512))))
 		require.Equal(t, ErrAuthEnded, errAfter(UserChange{Op: UserDelete, Name: "a"}, read, add("a")))
 	}
 }
@@ -131,9 +127,10 @@ func TestDelegationEndsWithItsUser(t *testing.T) {
 func TestOldLevelGetsNoNewFields(t *testing.T) {
 	records, err := new(Table).Change([]UserChange{
 		add("root"), setFromKafka("a", credential(scram.SHA256)), createToken("a", "t"),
+		add("b"), assign("b", "r"), {Op: UserDeleteCredential, Name: "b", Mechanism: scram.SHA256},
 	}, byKey, oldLevel)
 	require.NoError(t, err)
 	for _, r := range records {
-		require.NotRegexp(t, `^\{"id"|from_kafka|created_by|creator_id|quotas_cleaned`, string(r.Value))
+		require.NotRegexp(t, `^\{"id"|from_kafka|created_by|lost_password|quotas_cleaned`, string(r.Value))
 	}
 }

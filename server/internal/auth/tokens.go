@@ -24,8 +24,6 @@ var (
 type Token struct {
 	api.Token
 	Hash api.TokenHash `json:"hash"`
-	// CreatorID is the [User.ID] that the user CreatedBy had.
-	CreatorID string `json:"creator_id,omitempty"`
 }
 
 // token returns the user's token with a hash, or nil.
@@ -155,17 +153,30 @@ func (d *draft) creatorName(author *Identity) string {
 // created for itself or for others, and its own tokens whose creator is unknown. The result is never nil.
 func (t *Table) TokensCreatedBy(name string) []api.UserToken {
 	created := []api.UserToken{}
-	id := t.user(name).ID
 	for _, owner := range t.List() {
 		for _, token := range owner.Tokens {
-			isCreator := token.CreatedBy == name && token.CreatorID == id
-			mayBeCreator := token.CreatedBy == "" && owner.Name == name
-			if isCreator || mayBeCreator {
+			if cmp.Or(token.CreatedBy, owner.Name) == name {
 				created = append(created, api.UserToken{User: owner.Name, Token: token.Token})
 			}
 		}
 	}
 	return created
+}
+
+// CountDoubtfulTokens returns how many tokens of other users an administrator may have created, although they are not
+// among [Table.TokensCreatedBy]. It is 0 for other users, who cannot create such tokens.
+func (t *Table) CountDoubtfulTokens(name string) (n int) {
+	if !t.user(name).administrator() {
+		return 0
+	}
+	for _, owner := range t.users {
+		for _, token := range owner.Tokens {
+			if token.CreatedBy == "" && owner.Name != name {
+				n++
+			}
+		}
+	}
+	return n
 }
 
 // Revocation returns the change that revokes a token.

@@ -30,6 +30,8 @@ type User struct {
 	Tokens      []Token            `json:"tokens,omitempty"`      // the oldest first
 	// FromKafka says that Kafka's protocol has set all of the credentials, so that they may have different passwords.
 	FromKafka bool `json:"from_kafka,omitempty"`
+	// LostPassword says that the user's last credential was once deleted, so that its next password is not its first.
+	LostPassword bool `json:"lost_password,omitempty"`
 
 	stored []byte // the value of the user's record
 }
@@ -43,6 +45,9 @@ func (u *User) Credential(m scram.Mechanism) *scram.Credential {
 	}
 	return nil
 }
+
+// hasHadPassword reports whether the user has a password, or is known to have had one.
+func (u *User) hasHadPassword() bool { return len(u.Credentials) > 0 || u.LostPassword }
 
 func (u *User) administrator() bool { return slices.Contains(u.Roles, api.AdminRole) }
 

@@ -162,39 +162,33 @@ func resetPassword(c *Caller, in api.PasswordReset) (revoked api.RevokedTokens, 
 	if err != nil {
 		return revoked, err
 	}
-	if !c.Leads() && c.broker.catalog.Level() < catalog.SafeDefaultsLevel {
-		return c.resetPasswordOnOlderLeader(change)
-	}
-	change.RevokeTokens = true
-	return c.changeUsers([]auth.UserChange{change})
-}
-
-// resetPasswordOnOlderLeader names each token itself, because the leader may not know [auth.UserChange.RevokeTokens].
-func (c *Caller) resetPasswordOnOlderLeader(password auth.UserChange) (revoked api.RevokedTokens, err error) {
-	if revoked.Tokens, err = c.broker.newestTokensCreatedBy(password.Name); err != nil {
+	leaderMayBeOlder := !c.Leads() && c.broker.catalog.Level() < catalog.SafeDefaultsLevel
+	change.RevokeTokens = !leaderMayBeOlder
+	revoked, err = c.changeUsers([]auth.UserChange{change})
+	if err != nil || change.RevokeTokens {
 		return revoked, err
 	}
-	if err := c.ChangeUsers(withRevocations([]auth.UserChange{password}, revoked.Tokens)...); err != nil {
-		return revoked, err
-	}
-	if missed, err := c.broker.newestTokensCreatedBy(password.Name); err != nil || len(missed) > 0 {
-		return revoked, errcode.New(errcode.InvalidUser,
-			"the password of %s was changed, but a token that was created meanwhile may still be valid: change it again",
-			password.Name)
+	// An older leader would refuse RevokeTokens. The password came first, so a thief cannot create further tokens.
+	if revoked, err = c.broker.revokeTokensCreatedBy(in.User); err != nil {
+		return revoked, errcode.New(errcode.IO,
+			"the password of %s was changed, but the tokens may still be valid: change it again: %v", in.User, err)
 	}
 	return revoked, nil
 }
 
-// newestTokensCreatedBy catches up with the leader, and returns [auth.Table.TokensCreatedBy].
-func (b *Broker) newestTokensCreatedBy(user string) ([]api.UserToken, error) {
+// revokeTokensCreatedBy catches up with the leader, and revokes a user's tokens with the server's own permissions.
+func (b *Broker) revokeTokensCreatedBy(user string) (revoked api.RevokedTokens, err error) {
 	if _, err := b.readIndex(b.Limits.Stopping); err != nil {
-		return nil, err
+		return revoked, err
 	}
 	t, err := b.userTable()
 	if err != nil {
-		return nil, err
+		return revoked, err
 	}
-	return t.TokensCreatedBy(user), nil
+	revoked = revokedByPasswords(t, []auth.UserChange{{Name: user, RevokeTokens: true}})
+	system := b.System()
+	defer system.Meter.Close()
+	return revoked, system.ChangeUsers(withRevocations(nil, revoked.Tokens)...)
 }
 
 func deleteUser(c *Caller, in api.UserName) (api.None, error) {
@@ -280,7 +274,7 @@ func (c *Caller) commitUsers(changes []auth.UserChange) (revoked api.RevokedToke
 	}
 	before, err := c.appendUserChanges(changes)
 	if err == nil {
-		revoked.Tokens = revokedByPasswords(before, changes)
+		revoked = revokedByPasswords(before, changes)
 	}
 	for _, m := range withRevocations(changes, revoked.Tokens) {
 		b.LogChange(c.Requester(), err, userEvents[m.Op], userAttrs(m)...)
@@ -299,12 +293,13 @@ func (c *Caller) commitUsers(changes []auth.UserChange) (revoked api.RevokedToke
 	return revoked, b.Log.SyncDurableIndex()
 }
 
-// revokedByPasswords returns the tokens of a table that changes of passwords revoke. The result is never nil.
-func revokedByPasswords(t *auth.Table, changes []auth.UserChange) []api.UserToken {
-	revoked := []api.UserToken{}
+// revokedByPasswords returns the tokens of a table that changes of passwords revoke.
+func revokedByPasswords(t *auth.Table, changes []auth.UserChange) api.RevokedTokens {
+	revoked := api.RevokedTokens{Tokens: []api.UserToken{}}
 	for _, m := range changes {
 		if m.RevokeTokens {
-			revoked = append(revoked, t.TokensCreatedBy(m.Name)...)
+			revoked.Tokens = append(revoked.Tokens, t.TokensCreatedBy(m.Name)...)
+			revoked.Doubtful += t.CountDoubtfulTokens(m.Name)
 		}
 	}
 	return revoked
@@ -332,7 +327,7 @@ func (c *Caller) appendUserChanges(changes []auth.UserChange) (before *auth.Tabl
 		return nil, err
 	}
 	var events []Event
-	for _, m := range withRevocations(changes, revokedByPasswords(before, changes)) {
+	for _, m := range withRevocations(changes, revokedByPasswords(before, changes).Tokens) {
 		events = append(events, Event{name: userEvents[m.Op], attrs: userAttrs(m)})
 	}
 	// Requests that change nothing must not let users fill the disk, or begin the audit log of a cluster without users.

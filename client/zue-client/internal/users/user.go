@@ -13,6 +13,7 @@ import (
 	"github.com/zue-log/zue/client/zue-client/internal/cli"
 	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/internal/progress"
+	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/net/api"
 )
 
@@ -62,7 +63,7 @@ A new password is read from the terminal, or from the first line of standard inp
 func (a *app) passwordCommand() *cobra.Command {
 	var keepTokens bool
 	change := func(ctx context.Context, c *client.Client, name, password string) (err error) {
-		revoked := []api.UserToken{}
+		revoked := api.RevokedTokens{Tokens: []api.UserToken{}}
 		if keepTokens {
 			err = c.SetPassword(ctx, name, password)
 		} else {
@@ -86,16 +87,23 @@ another administrator has created for the user stay valid.`,
 	return cmd
 }
 
-func (a *app) printNewPassword(name string, revoked []api.UserToken) error {
+func (a *app) printNewPassword(name string, revoked api.RevokedTokens) error {
+	if revoked.Doubtful > 0 {
+		a.Warn(`%s may also have created %s of other users, whose creator is unknown: check "zue-client token list"`,
+			name, units.Count(revoked.Doubtful, "valid token"))
+	}
 	text := "changed the password of " + name + "\n"
-	for _, token := range revoked {
+	for _, token := range revoked.Tokens {
 		line := fmt.Sprintf("revoked token %s of %s", token.ID, token.User)
 		if token.Label != "" {
 			line += " (" + token.Label + ")"
 		}
 		text += cli.Printable(line) + "\n"
 	}
-	return a.Print(text, map[string]any{"user": name, "revoked_tokens": revoked})
+	return a.Print(text, struct {
+		api.RevokedTokens
+		User string `json:"user"`
+	}{revoked, name})
 }
 
 // withAction sets up cmd to call prepare, connect to the server, and run the action that prepare has returned. names

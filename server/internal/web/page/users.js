@@ -89,7 +89,9 @@ function openPassword(view, name) {
     const route = fields.keepTokens.checked ? ["password"] : ["password", "reset"];
     const result = await send("POST", checkedPath("users", name, ...route), { password: newPassword(fields) });
     const revoked = (result?.revoked_tokens ?? []).map((t) => `${t.id} of ${t.user}` + (t.label && ` (${t.label})`));
-    const message = `Changed the password of ${name}.` + (revoked.length > 0 ? ` Revoked these tokens: ${revoked.join(", ")}.` : "");
+    let message = `Changed the password of ${name}.`;
+    if (revoked.length > 0) message += ` Revoked these tokens: ${revoked.join(", ")}.`;
+    if (result?.doubtful_tokens) message += ` Check the tokens of other users: ${name} may have created some whose creator is unknown.`;
     if (name === passwordUser()) return endSession(message); // the server has ended it
     notify(message);
     view.refresh();
