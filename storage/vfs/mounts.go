@@ -27,29 +27,61 @@ var fstabEscapes = strings.NewReplacer(`\040`, " ", `\011`, "\t", `\134`, `\`)
 func CheckMounted(path string) error {
 	fstab := cmp.Or(os.Getenv("LIBMOUNT_FSTAB"), "/etc/fstab")
 	text, _ := os.ReadFile(fstab)
-	absolute, _ := filepath.Abs(path) // without a working directory, using the path fails anyway
-	for line := range strings.Lines(string(text)) {
-		fields := strings.Fields(line)
-		if len(fields) < 3 || strings.HasPrefix(fields[0], "#") {
-			continue
-		}
-		source, target := fstabEscapes.Replace(fields[0]), filepath.Clean(fstabEscapes.Replace(fields[1]))
-		// Other entries are not even looked at, because that could hang, or trigger an automount.
-		if target == "/" || !isBelow(absolute, target) && !isBelow(Resolve(absolute), target) {
-			continue
-		}
-		parent := filepath.Dir(target)
-		if !SameDevice(target, parent) || !SameDevice(absolute, parent) {
-			continue
-		}
-		options := strings.Split(strings.Join(fields[2:], ","), ",")
-		isBind := slices.Contains(options, "bind") || slices.Contains(options, "rbind")
-		if isBind && mayBeBound(source, target) { // a bind mount can have the device of its parent
-			continue
-		}
+	if target := findUnmounted(parseFstab(string(text)), path); target != "" {
 		return fmt.Errorf("%s %w: mount it, or remove it from %s", target, ErrNotMounted, fstab)
 	}
 	return nil
+}
+
+// fstabEntry is a line of fstab(5).
+type fstabEntry struct {
+	source, target string
+	isBind         bool
+}
+
+// parseFstab returns the entries of an fstab, except the root, which is always mounted.
+func parseFstab(text string) (entries []fstabEntry) {
+	for line := range strings.Lines(text) {
+		fields := strings.Fields(line)
+		if len(fields) < 3 || strings.HasPrefix(fields[0], "#") || !filepath.IsAbs(fields[1]) || fields[1] == "/" {
+			continue
+		}
+		options := strings.Split(strings.Join(fields[2:], ","), ",")
+		entries = append(entries, fstabEntry{
+			source: fstabEscapes.Replace(fields[0]),
+			target: filepath.Clean(fstabEscapes.Replace(fields[1])),
+			isBind: slices.Contains(options, "bind") || slices.Contains(options, "rbind"),
+		})
+	}
+	return entries
+}
+
+// findUnmounted returns the mount point of an entry that path needs, but that is not mounted, or else "".
+func findUnmounted(entries []fstabEntry, path string) string {
+	if len(entries) == 0 {
+		return ""
+	}
+	path, _ = filepath.Abs(path) // without a working directory, using the path fails anyway
+	resolved := Resolve(path)
+	for i, e := range entries {
+		// Other entries are not even looked at, because that could hang, or trigger an automount.
+		if !isBelow(path, e.target) && !isBelow(resolved, e.target) {
+			continue
+		}
+		if e.isBind {
+			// fstab lists the volume of the source first, which also ends the recursion.
+			if target := findUnmounted(entries[:i], e.source); target != "" {
+				return target
+			}
+			if mayBeBound(e.source, e.target) { // a bind mount can have the device of its parent
+				continue
+			}
+		}
+		if parent := filepath.Dir(e.target); SameDevice(e.target, parent) && SameDevice(path, parent) {
+			return e.target
+		}
+	}
+	return ""
 }
 
 // isBelow reports whether the absolute path is dir, or lies inside it.

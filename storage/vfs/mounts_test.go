@@ -30,13 +30,14 @@ udev /dev devtmpfs defaults
 host:/export DIR/no\040such nfs
 DIR/source DIR/bound none bind,nofail
 DIR/source DIR/unbound none bind
+DIR/empty/zue DIR/indirect none bind
 incomplete DIR
 `, "DIR", dir)), 0o600))
 	t.Chdir(dir)
 	for _, path := range []string{".", "/dev/new", "comment", "empty2", "bound/new", "empty/elsewhere/new"} {
 		require.NoError(t, CheckMounted(path), path)
 	}
-	for _, path := range []string{"empty", dir + "/empty/a/b", "link/new", "no such/new", "unbound"} {
+	for _, path := range []string{"empty", dir + "/empty/a/b", "link/new", "no such/new", "unbound", "indirect"} {
 		err := CheckMounted(path)
 		require.ErrorIs(t, err, ErrNotMounted, path)
 		require.NotErrorIs(t, err, fs.ErrNotExist, "a bucket would seem to have lost an object")
