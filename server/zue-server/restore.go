@@ -127,9 +127,13 @@ func (r *rebuilder) restore(ctx context.Context, source, dir string, point rebui
 	if point.DeletionOf != "" {
 		r.reportDeletion(src, point.DeletionOf)
 	}
+	which := "all"
+	if len(r.result.AcceptedLoss)+len(src.ExpiredPartitions)+len(src.MaybeIncompleteTopics) > 0 {
+		which = "the remaining"
+	}
 	fmt.Fprintf(r.out,
-		"Done: %s has all records before global offset %d, as the log of node %d of the new cluster %016x.\n",
-		dir, src.End.Offset, id.Peer.Node(), id.Cluster)
+		"Done: %s has %s records before global offset %d, as the log of node %d of the new cluster %016x.\n",
+		dir, which, src.End.Offset, id.Peer.Node(), id.Cluster)
 	r.printNextSteps(dir)
 	return nil
 }
@@ -166,42 +170,36 @@ func (r *rebuilder) restoreFiles(
 }
 
 // checkRecords refuses a restore that may return fewer records than the log had at the restored point, unless the
-// operator has accepted that. It also counts the records of the topic in --before-deletion-of.
-func (r *rebuilder) checkRecords(ctx context.Context, src *rebuild.Source, point rebuild.Point) error {
-	topics, err := src.Topics()
-	if err != nil {
-		return err
-	}
-	var losses []string
-	for _, topic := range topics {
-		isIncomplete := slices.Contains(src.MaybeIncompleteTopics, topic.Name)
-		if topic.Name != point.DeletionOf {
-			if isIncomplete {
-				losses = append(losses, fmt.Sprintf("topic %q was deleted later, and may be missing records", topic.Name))
-			}
-			continue
-		}
-		if r.undeletedRecords, err = src.CountRecords(ctx, topic.Name); err != nil {
+// operator has accepted that. With --before-deletion-of, it counts the records of that topic, and only warns of gaps in
+// the other topics.
+func (r *rebuilder) checkRecords(ctx context.Context, src *rebuild.Source, point rebuild.Point) (err error) {
+	if point.DeletionOf != "" {
+		if r.undeletedRecords, err = src.CountRecords(ctx, point.DeletionOf); err != nil {
 			return err
-		}
-		if isIncomplete {
-			losses = append(losses, fmt.Sprintf("topic %q has only %s in its %s: "+
-				"the others were erased after its deletion, unless an abort, compaction or an import had left gaps",
-				topic.Name, units.Count(r.undeletedRecords, "record"), units.Count(topic.Records, "offset")))
 		}
 	}
 	for _, partition := range src.ExpiredPartitions {
-		losses = append(losses, partition+" may be missing records that a trim or retention has removed later")
+		r.warn(partition + " may be missing records that a trim or retention has removed later")
 	}
-	if len(losses) == 0 {
+	for _, topic := range src.MaybeIncompleteTopics {
+		loss := "may be missing records"
+		if topic == point.DeletionOf {
+			loss = "has only " + units.Count(r.undeletedRecords, "record")
+		}
+		r.warn(fmt.Sprintf("topic %q %s: its offsets have gaps, which its deletion has left, "+
+			"unless they come from aborted transactions, compaction or an import", topic, loss))
+	}
+	hasGaps := len(src.ExpiredPartitions) > 0 || len(src.MaybeIncompleteTopics) > 0
+	if point.DeletionOf != "" {
+		hasGaps = slices.Contains(src.MaybeIncompleteTopics, point.DeletionOf)
+	}
+	missesObjects := r.result.Tiered != nil && r.result.Tiered.Absent > 0
+	if !hasGaps && !missesObjects {
 		return nil
 	}
-	for _, loss := range losses {
-		r.warn(loss)
-	}
 	if !slices.Contains(r.acceptLoss, lossOfRecords) {
-		return fmt.Errorf("nothing was restored, because the backup may not have all records of this point: "+
-			"use an older backup, or add --accept-loss %s to get those that are left", lossOfRecords)
+		return fmt.Errorf("nothing was restored, because records may be missing, as the warnings above say: "+
+			"use another backup, or add --accept-loss %s to get those that are left", lossOfRecords)
 	}
 	r.result.AcceptedLoss = append(r.result.AcceptedLoss, lossOfRecords)
 	return nil
@@ -269,6 +267,9 @@ func (r *rebuilder) reportDeletion(src *rebuild.Source, name string) {
 	}
 	fmt.Fprintf(r.out, "The log ends just before the deletion of topic %s, which has %s.\n",
 		name, units.Count(r.undeletedRecords, "record"))
+	if r.result.Tiered != nil && r.result.Tiered.Objects > 0 {
+		fmt.Fprintln(r.out, "If the topic is tiered, that number counts each offset in the bucket as a record.")
+	}
 	for _, offset := range src.EarlierDeletions {
 		fmt.Fprintf(r.out, "An earlier topic with this name was deleted at global offset %d. To get that one, "+
 			"restore with --until %[1]d.\n", offset)

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"fmt"
 	"path/filepath"
 	"testing"
 
@@ -67,7 +68,7 @@ func TestRestoreOfErasedTopicNeedsConsent(t *testing.T) {
 	eraseFirstSegment(t, dir)
 	target := filepath.Join(t.TempDir(), "restored")
 	refusal := fails(t, "restore", dir, target, deletion)
-	require.Contains(t, refusal, `topic "payments" has only 10 records in its 112 offsets`)
+	require.Contains(t, refusal, `topic "payments" has only 10 records`)
 	require.Contains(t, refusal, "--accept-loss records")
 	require.NoFileExists(t, filepath.Join(target, "state"))
 	require.Contains(t, refused(t, exitUsage, "restore", dir, target, deletion, "--accept-loss=record"),
@@ -81,14 +82,13 @@ func TestRestoreOfErasedTopicNeedsConsent(t *testing.T) {
 func TestRestoreBeforeErasedTrimNeedsConsent(t *testing.T) {
 	t.Parallel()
 	s, dir, payments := paymentsWithRecentRecords(t)
-	require.NoError(t, s.CreateTopics(t.Context(), 1, "landmark"))
-	require.NoError(t, s.DeleteTopics(t.Context(), "landmark"))
+	beforeTrim := fmt.Sprint("--until=", s.member.Status().EndOffset)
 	_, err := payments.Trim(t.Context(), 100)
 	require.NoError(t, err)
 	s.stop()
 	eraseFirstSegment(t, dir)
-	const beforeTrim = "--before-deletion-of=landmark"
 	require.Contains(t, fails(t, "restore", dir, t.TempDir(), beforeTrim),
 		"topic payments, partition 0 may be missing records")
-	succeeds(t, "restore", dir, t.TempDir(), beforeTrim, "--accept-loss=records")
+	require.Contains(t, succeeds(t, "restore", dir, t.TempDir(), beforeTrim, "--accept-loss=records"),
+		"has the remaining records")
 }

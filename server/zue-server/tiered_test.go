@@ -51,9 +51,10 @@ func TestRebuildWithTieredRecords(t *testing.T) {
 	require.NoError(t, os.RemoveAll(filepath.Join(old, "tier")))
 	for _, source := range []string{old, dir} {
 		require.Regexp(t, `(Warning: offsets \d to \d of default/0: an object is missing: .*\n){3}Warning: the bucket is missing another \d objects`,
-			succeeds(t, "restore", source, t.TempDir()))
+			fails(t, "restore", source, t.TempDir()))
 	}
-	require.Regexp(t, `"warnings":\["offsets 0 .*"absent":5}`, succeeds(t, "restore", old, t.TempDir(), "--json"))
+	require.Regexp(t, `"warnings":\["offsets 0 .*"absent":5}`,
+		succeeds(t, "restore", old, t.TempDir(), "--json", "--accept-loss=records"))
 
 	damageText(t, dir+"/*.log", "to damage")
 	require.Contains(t, succeeds(t, "salvage", dir, "--yes"), start+"file://"+old+"\n")
