@@ -15,6 +15,7 @@ import (
 	"github.com/zue-log/zue/internal/health"
 	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/net/api"
+	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/storage"
 )
 
@@ -70,7 +71,7 @@ func (in *instance) hostStatus() api.HostStatus {
 		"sync":                             o.Storage.Sync.String(),
 		"retention-age":                    o.RetentionAge.String(),
 		"retention-size":                   strconv.FormatInt(o.RetentionBytes, 10),
-		"offsets-retention":                o.Server.OffsetsRetention.String(),
+		"offsets-retention":                o.Server.minOffsetsRetention().String(),
 		"transactional-id-retention":       o.Server.TransactionalIDRetention.String(),
 		"max-downtime":                     o.MaxDowntime.String(),
 		"max-partitions":                   strconv.Itoa(o.Server.MaxPartitions),
@@ -83,6 +84,10 @@ func (in *instance) hostStatus() api.HostStatus {
 		"election static in cluster.conf":  strconv.FormatBool(o.Conf.Static),
 		"election_timeout in cluster.conf": o.Conf.ElectionTimeout.String(),
 		"heartbeat in cluster.conf":        o.Conf.Heartbeat.String(),
+	}
+	// Below this level, an older node may report the same value for its default, although it deletes offsets on time.
+	if o.Server.OffsetsRetention == 0 && in.node.Catalog().Level() >= catalog.SafeDefaultsLevel {
+		delete(h.Settings, "offsets-retention")
 	}
 	if b := o.Backup; b.Bucket != nil {
 		h.Settings["bucket"] = b.Bucket.String()

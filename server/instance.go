@@ -342,8 +342,9 @@ func (in *instance) serve() {
 	broker.Handle(in.broker, api.ListBackups, in.listBackups)
 	broker.Handle(in.broker, api.Promote, in.requestPromotion)
 	in.groups = coordinator.New(in.broker, in.node, coordinator.Options{
-		OffsetsRetention: o.Server.OffsetsRetention, TransactionalIDRetention: o.Server.TransactionalIDRetention,
-		MaxTransactionTimeout: o.Server.MaxTransactionTimeout,
+		OffsetsRetention: o.Server.minOffsetsRetention(), KeepStaleOffsets: o.Server.OffsetsRetention == 0,
+		TransactionalIDRetention: o.Server.TransactionalIDRetention,
+		MaxTransactionTimeout:    o.Server.MaxTransactionTimeout,
 	})
 	in.conns = conn.NewServer(o.listeners(), conn.Options{
 		Protocols:   in.startProtocols(brokerOptions.Limits),

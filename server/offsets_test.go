@@ -1,7 +1,9 @@
 package server
 
 import (
+	"errors"
 	"fmt"
+	"slices"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -14,6 +16,7 @@ import (
 
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/groups"
 	"github.com/zue-log/zue/server/internal/limit"
 )
@@ -26,9 +29,10 @@ type testClocks struct {
 }
 
 // startWithClocks starts a cluster whose offsets expire after this time. Only the test searches for them.
-func startWithClocks(t *testing.T, retention time.Duration) (*testCluster, *testClocks) {
+func startWithClocks(t *testing.T, retention time.Duration, tune func(*broker.Options)) (*testCluster, *testClocks) {
 	clocks := &testClocks{start: time.Now()}
 	k := startCluster(t, 3, func(o *MemberOptions) {
+		o.test.tune = tune
 		o.Server.OffsetsRetention = retention
 		o.test.now = func() (unix, uptime time.Duration) {
 			uptime = time.Second + time.Since(clocks.start) + time.Duration(clocks.passed.Load())
@@ -64,7 +68,7 @@ func (c *testClocks) pass(k *testCluster, d time.Duration) (names []string) {
 func TestKafkaOffsetsAndOneClock(t *testing.T) {
 	t.Parallel()
 	const day = 24 * time.Hour
-	k, clocks := startWithClocks(t, 7*day)
+	k, clocks := startWithClocks(t, 7*day, nil)
 	clocks.pass(k, 0)
 	require.NoError(t, commitOffset(t, dial(t, k.leader().addr), "g", 1))
 	clocks.jumped[k.leader().id].Store(int64(8 * day))
@@ -74,10 +78,58 @@ func TestKafkaOffsetsAndOneClock(t *testing.T) {
 	require.Empty(t, clocks.pass(k, day))
 }
 
+// By default, unused offsets stay until their memory is short. They never make a commit fail, and the oldest go first.
+func TestKafkaOffsetsStayUntilMemoryIsShort(t *testing.T) {
+	t.Parallel()
+	const day = 24 * time.Hour
+	k, clocks := startWithClocks(t, 0, func(s *broker.Options) { s.Limits.Plan.Offsets = 20 << 10 })
+	// commitAll commits for new groups until the quota refuses one.
+	commitAll := func(prefix string, most int) (names []string) {
+		for len(names) < most {
+			name := fmt.Sprintf("%s%02d", prefix, len(names))
+			var err error
+			k.eventually("the coordinator", func() error {
+				if err = commitOffset(t, dial(t, k.leader().addr), name, 1); errors.Is(err, kerr.InvalidCommitOffsetSize) {
+					return nil
+				}
+				return err
+			})
+			if err != nil {
+				break
+			}
+			names = append(names, name)
+		}
+		return names
+	}
+	clocks.pass(k, 0)
+	oldest := commitAll("z", 11)
+	clocks.pass(k, day)
+	older := commitAll("m", 100)
+	capacity := len(oldest) + len(older)
+	require.NotEmpty(t, older)
+	require.Equal(t, slices.Concat(older, oldest), clocks.pass(k, 400*day))
+	require.Zero(t, k.leader().current.reached("unused_offsets"))
+	require.Empty(t, k.leader().current.groups.Lags(), "abandoned groups would crowd out the others")
+
+	former := k.leader()
+	former.stop()
+	former.start()
+	require.Len(t, clocks.pass(k, 0), capacity)
+	recent := commitAll("a", 4)
+	left := clocks.pass(k, 0)
+	require.Subset(t, left, slices.Concat(recent, older))
+	require.Less(t, len(left), len(recent)+capacity)
+	require.NotZero(t, k.leader().current.reached("unused_offsets"))
+
+	recent = append(recent, commitAll("b", 100)...)
+	require.Len(t, recent, capacity, "as many commits succeed as if the unused offsets had expired")
+	require.Subset(t, clocks.pass(k, 0), recent)
+}
+
 // The retention counts from when the last member has left, also across a change of leader.
 func TestKafkaOffsetsOfVisitedGroup(t *testing.T) {
 	t.Parallel()
-	k, clocks := startWithClocks(t, 5*time.Minute)
+	k, clocks := startWithClocks(t, 5*time.Minute, nil)
 	clocks.pass(k, 0)
 	c := dial(t, k.leader().addr)
 	require.NoError(t, commitOffset(t, c, "g", 1))

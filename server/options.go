@@ -10,6 +10,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/zue-log/zue/replication"
+	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/conf"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/server/internal/auth"
@@ -180,8 +181,8 @@ type Options struct {
 	NoSpreadReplays bool
 	// DefaultPartitions is the number of partitions of a new topic for which Kafka's clients name none. Default: 1.
 	DefaultPartitions int
-	// OffsetsRetention is how long the offsets of a consumer group without members are kept. Default:
-	// DefaultOffsetsRetention.
+	// OffsetsRetention is how long the offsets of a consumer group without members are kept. By default,
+	// they stay for at least 7 days, and then until their memory is needed.
 	OffsetsRetention time.Duration
 	// TransactionalIDRetention is how long an unused transactional id is kept. Default:
 	// DefaultTransactionalIDRetention.
@@ -216,8 +217,7 @@ const (
 	DefaultMaxPartitions  = core.DefaultMaxPartitions
 	MaxRack               = 255
 	MaxTopicPartitions    = broker.MaxPartitions
-	// DefaultOffsetsRetention and DefaultTransactionalIDRetention are Kafka's defaults.
-	DefaultOffsetsRetention         = 7 * 24 * time.Hour
+	// DefaultTransactionalIDRetention is Kafka's default.
 	DefaultTransactionalIDRetention = 7 * 24 * time.Hour
 	// DefaultMaxTransactionTimeout is the timeout that Flink asks for.
 	DefaultMaxTransactionTimeout = time.Hour
@@ -312,7 +312,6 @@ func (o *MemberOptions) setDefaults() {
 	s.MaxPartitions = cmp.Or(s.MaxPartitions, DefaultMaxPartitions)
 	s.ScrubInterval = cmp.Or(s.ScrubInterval, DefaultScrubInterval)
 	s.ScrubRate = cmp.Or(s.ScrubRate, DefaultScrubRate)
-	s.OffsetsRetention = cmp.Or(s.OffsetsRetention, DefaultOffsetsRetention)
 	s.DefaultPartitions = cmp.Or(s.DefaultPartitions, 1)
 	s.TransactionalIDRetention = cmp.Or(s.TransactionalIDRetention, DefaultTransactionalIDRetention)
 	s.MaxTransactionTimeout = cmp.Or(s.MaxTransactionTimeout, DefaultMaxTransactionTimeout)
@@ -366,4 +365,9 @@ func (o *Options) plan() limit.Plan {
 		Connections:  o.MaxConnections,
 		Partitions:   o.MaxPartitions,
 	}
+}
+
+// minOffsetsRetention returns how long the offsets of an unused group are kept at least.
+func (o *Options) minOffsetsRetention() time.Duration {
+	return cmp.Or(o.OffsetsRetention, catalog.DefaultOffsetsRetention)
 }

@@ -373,8 +373,8 @@ func TestMarkIsWrittenWhenTheOldBackupReturns(t *testing.T) {
 func TestStandbyWithShorterRetentionCannotTakeOver(t *testing.T) {
 	t.Parallel()
 	for flag, shorten := range map[string]func(*MemberOptions){
-		"no --retention-age":           func(o *MemberOptions) { o.RetentionAge = time.Hour },
-		"--offsets-retention 168h0m0s": func(o *MemberOptions) { o.Server.OffsetsRetention = time.Hour },
+		"no --retention-age":     func(o *MemberOptions) { o.RetentionAge = time.Hour },
+		"no --offsets-retention": func(o *MemberOptions) { o.Server.OffsetsRetention = 7 * 24 * time.Hour },
 	} {
 		t.Run(flag, func(t *testing.T) {
 			t.Parallel()

@@ -55,6 +55,10 @@ func (l RetentionLimits) deleteMoreThan(other RetentionLimits) bool {
 // recordDefaultRetention lets a leader that has standbys tell them which default retention the voters have agreed on.
 func (c *Core) recordDefaultRetention() {
 	own := c.cfg.DefaultRetention()
+	if own.OffsetsMillis == 0 && c.catalog.Reader().Level() < catalog.SafeDefaultsLevel {
+		// An older leader would delete offsets after this time, and an older standby cannot promise to keep them.
+		own.OffsetsMillis = uint64(catalog.DefaultOffsetsRetention.Milliseconds())
+	}
 	if !c.state.nodeList.hasStandby() || own == c.catalog.DefaultRetention() {
 		return
 	}

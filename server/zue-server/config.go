@@ -182,8 +182,9 @@ func (c *config) flags(f *pflag.FlagSet) {
 		"look for records to remove this often (default 10s, or a sixth of a shorter deadline)")
 	f.DurationVar(&c.member.MaxDowntime, "max-downtime", server.DefaultMaxDowntime,
 		"keep removed records this long for a node that is down; after that, it copies the whole remaining log")
-	f.DurationVar(&c.member.Server.OffsetsRetention, "offsets-retention", server.DefaultOffsetsRetention,
-		"keep the committed offsets of a consumer group without members this long")
+	f.DurationVar(&c.member.Server.OffsetsRetention, "offsets-retention", 0,
+		"delete the committed offsets of a consumer group that has had no members for this long, as Kafka does "+
+			"(default: after 7 days, and only if their memory is short)")
 	f.DurationVar(&c.member.Server.TransactionalIDRetention, "transactional-id-retention",
 		server.DefaultTransactionalIDRetention, "keep an unused transactional id this long")
 	f.DurationVar(&c.member.Server.MaxTransactionTimeout, "max-transaction-timeout",
@@ -582,7 +583,8 @@ func (c *config) readNumbers(check checker) {
 	check(c.member.Deadlines.Min >= time.Millisecond, "min-deadline", interval)
 	check(within(int64(c.member.CleanInterval), int64(time.Millisecond), math.MaxInt64), "clean-interval", interval)
 	check(c.member.MaxDowntime >= time.Millisecond, "max-downtime", interval)
-	check(c.member.Server.OffsetsRetention >= time.Millisecond, "offsets-retention", interval)
+	check(within(int64(c.member.Server.OffsetsRetention), int64(time.Millisecond), math.MaxInt64),
+		"offsets-retention", interval)
 	check(c.member.Server.TransactionalIDRetention >= time.Millisecond, "transactional-id-retention", interval)
 	check(c.member.Server.MaxTransactionTimeout >= time.Millisecond, "max-transaction-timeout", interval)
 	check(c.member.Server.MaxConnections >= 0, "max-connections", "must be at least 1")

@@ -277,9 +277,17 @@ func TestLostAuditRecords(t *testing.T) {
 	requireAlerts(t, samples{lost: 0}, samples{lost: 1}, 20, fmt.Sprintf("alertname=%q", auditAlert))
 }
 
+const unusedOffsetsAlert = "ZueUnusedOffsetsDeleted"
+
+// TestKafkaOffsetsStayUntilMemoryIsShort in package server makes this counter rise.
+func TestDeletedOffsets(t *testing.T) {
+	const deleted = `zue_limit_reached_total{instance="1",limit="unused_offsets"}`
+	requireAlerts(t, samples{deleted: 0}, samples{deleted: 1}, 20, fmt.Sprintf("alertname=%q", unusedOffsetsAlert))
+}
+
 // Each alert has a fault, and a line in the guide.
 func TestEachAlertIsCovered(t *testing.T) {
-	covered := []string{refusalAlert, manyObjectsAlert, auditAlert, quotaAlert,
+	covered := []string{refusalAlert, manyObjectsAlert, auditAlert, quotaAlert, unusedOffsetsAlert,
 		standbyLagAlert, standbyCutOffAlert, standbyIncompleteAlert}
 	for _, f := range faults {
 		covered = append(covered, f.alerts...)

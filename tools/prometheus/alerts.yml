@@ -154,6 +154,10 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations: {summary: "group {{ $labels.group }} lags in {{ $labels.topic }}, and has made no progress for 15 minutes"}
+      - alert: ZueUnusedOffsetsDeleted
+        expr: increase(zue_limit_reached_total{limit="unused_offsets"}[30m]) > 0
+        labels: {severity: warning}
+        annotations: {summary: "{{ $labels.instance }} has deleted the offsets of unused groups, because their memory is short"}
       - alert: ZueOldQueueRecord
         expr: max by (group, topic) (zue_queue_oldest_record_age_seconds) > 3600
         for: 5m

@@ -217,6 +217,12 @@ func (b *Broker) limitsStatus() (all []api.LimitStatus) {
 			"commits of offsets were refused: delete unused consumer groups, or raise --max-memory",
 		},
 		{
+			"unused_offsets",
+			&reached.StaleOffsets,
+			"offsets that were unused for over 7 days were deleted to free memory, and the server's log names " +
+				"their groups: delete the groups that you no longer need, or raise --max-memory",
+		},
+		{
 			"transaction_memory",
 			&reached.Transactions,
 			"idle transactional ids have expired early, or transactions were refused" + raise,

@@ -44,11 +44,13 @@ const (
 	maxExpiryInterval = time.Minute
 )
 
-// Options configure a [Coordinator]. All fields but Observer are required.
+// Options configure a [Coordinator]. All durations are required.
 type Options struct {
 	// OffsetsRetention is how long the committed offsets of an unused group are kept. TransactionalIDRetention is how
 	// long an unused transactional id is kept.
 	OffsetsRetention, TransactionalIDRetention time.Duration
+	// KeepStaleOffsets keeps offsets beyond OffsetsRetention, until their memory is needed.
+	KeepStaleOffsets bool
 	// MaxTransactionTimeout is the largest transaction.timeout.ms that a producer may request.
 	MaxTransactionTimeout time.Duration
 	// Observer is set only by the simulator.
@@ -140,6 +142,7 @@ func (c *Coordinator) newMachine() *txn.Machine {
 		Members:   limit.NewQuota(limits.Plan.Members, &limits.Reached.Members),
 		Offsets:   limit.NewQuota(limits.Plan.Offsets, &limits.Reached.Offsets),
 		Retention: c.options.OffsetsRetention,
+		KeepStale: c.options.KeepStaleOffsets,
 		Locks:     c.locks,
 		Dropped:   c.drops.add,
 	})
@@ -262,18 +265,21 @@ func (c *Coordinator) Memory() (members, offsets int64) {
 // expiry must work even if all consumers are dead.
 func (c *Coordinator) maintain() {
 	var last *txn.Machine // only its address is used
-	var lastExpiry time.Time
+	var loadedAt, lastExpiry time.Time
 	for c.scheduler.Sleep(c.limits.Stopping, loadInterval) == nil {
 		// A different state machine means that the state was just loaded from the log. Expiry then waits for one
 		// interval, so that members that could not be saved have time to rejoin.
 		if m := c.readClock(); m != last {
 			last = m
-			lastExpiry = c.now()
+			loadedAt = c.now()
+			lastExpiry = loadedAt
 		}
 		interval := min(c.options.OffsetsRetention/10, c.options.TransactionalIDRetention/10, maxExpiryInterval)
 		if c.now().Sub(lastExpiry) > interval {
 			c.Expire()
 			lastExpiry = c.now()
+		} else if lastExpiry.After(loadedAt) {
+			c.evictStaleOffsets()
 		}
 	}
 }

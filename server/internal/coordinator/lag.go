@@ -205,7 +205,12 @@ func (c *Coordinator) topicLags() (lags []Lag) {
 			byTopic[o.Topic] = append(byTopic[o.Topic], PartitionLag{int(o.Partition), o.Lag, o.queue, o.EndOffset})
 			positions[o.Topic] += o.position()
 		}
+		// The lag of an abandoned group only grows, so such groups would crowd out those that are in use.
+		abandoned := peek(c, func(m *txn.Machine, _ time.Time) map[string]bool { return m.AbandonedTopics(d.Name) })
 		for topic, each := range byTopic {
+			if abandoned[topic] {
+				continue
+			}
 			slices.SortFunc(each, func(a, b PartitionLag) int {
 				return cmp.Or(cmp.Compare(b.Lag, a.Lag), a.Partition-b.Partition)
 			})

@@ -411,29 +411,6 @@ func (c *Coordinator) deleteOffsets(
 	}
 }
 
-// Expire deletes the transactional ids and the offsets that have expired. The coordinator calls it regularly.
-func (c *Coordinator) Expire() {
-	c.readClock()
-	c.expireIDs()
-	for _, d := range c.list() {
-		if d.Kind == groups.Share {
-			c.forgetDeletedPartitions(d.Name)
-		}
-		expired := func(m *txn.Machine, now time.Time) []groups.Partition { return m.Expired(now, d.Name, c.deleted) }
-		// Each round deletes as many offsets as fit into one log entry.
-		for len(peek(c, expired)) > 0 {
-			err := c.runner.Write(c.limits.Stopping, func(m *txn.Machine, now time.Time) (statelog.Change, error) {
-				change, _ := m.Delete(now, d.Name, expired(m, now), deleteEmptyGroup)
-				return change, nil
-			})
-			if err != nil {
-				c.logger.Warn("cannot delete the expired offsets of a consumer group", "group", d.Name, "err", err)
-				return
-			}
-		}
-	}
-}
-
 // list returns all groups sorted by name, or nothing if this node is not the leader. It checks no permissions.
 func (c *Coordinator) list() []groups.Description {
 	all := peek(c, func(m *txn.Machine, _ time.Time) []groups.Description { return m.List() })

@@ -383,7 +383,7 @@ func TestOffsetsOfConsumersExpire(t *testing.T) {
 	a, read, unread := s.reader("a"), Partition{Topic: "t"}, Partition{Topic: "unread"}
 	expired := func(at time.Duration) []Partition {
 		s.SetClock(s.now, at.Milliseconds(), at.Milliseconds())
-		return s.Expired(s.now, "g", func(uint32) bool { return false })
+		return s.Expired(s.now, "g", func(uint32) bool { return false }, false)
 	}
 	settle(a)
 	expired(time.Second)

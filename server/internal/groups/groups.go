@@ -176,6 +176,8 @@ type Config struct {
 	Catalog Catalog
 	// Retention is how long a committed offset is kept when no member needs it.
 	Retention time.Duration
+	// KeepStale keeps an offset beyond Retention, until its memory is needed.
+	KeepStale bool
 	// Locks keeps the record locks of share groups, so that they survive if the Machine is replaced within a Raft term.
 	Locks *share.Locks
 	// Dropped is called when share groups have given up on records without writing dead letters.
@@ -194,6 +196,7 @@ type Machine struct {
 	pendingByOwner map[string][]*pendingMember // members that got MEMBER_ID_REQUIRED, by user, oldest first
 	offsets        map[string]*groupOffsets    // by the name of the group
 	settings       map[string]overrides        // by the name of the group
+	staleMemory    int64                       // bytes of the stale offsets, which count against no quota
 	clock          majorityClock
 
 	// While the log is being loaded, these maps collect the records of classic and KIP-848 groups, by group name. The
@@ -256,6 +259,7 @@ func (m *Machine) Tick(now time.Time) statelog.Change {
 	m.Shares.Tick(now, &m.change)
 	if m.loading() {
 		m.restoreAll()
+		m.markLoadedAsStale()
 		return m.takeChange() // must be empty: on a full disk, its append would fail and force another load
 	}
 	// m.idle has the groups with neither members nor offsets, oldest first. Remove those whose time is up.
@@ -303,7 +307,7 @@ func (m *Machine) Close() {
 
 // Memory returns the bytes that all members and all offsets need.
 func (m *Machine) Memory() (members, offsets int64) {
-	return m.config.Members.Taken(), m.config.Offsets.Taken()
+	return m.config.Members.Taken(), m.config.Offsets.Taken() + m.staleMemory
 }
 
 // Join handles JoinGroup for a classic group. respond is called exactly once, usually when all members have joined, so

@@ -188,7 +188,7 @@ func (c *coordinator) Delete(keepGroup bool, partitions ...Partition) {
 func (c *coordinator) expired(at time.Duration) []Partition {
 	return peek(c, func(m *Machine) []Partition {
 		m.SetClock(time.Now(), at.Milliseconds(), at.Milliseconds())
-		return m.Expired(time.Now(), "g", func(partition uint32) bool { return partition == 2 })
+		return m.Expired(time.Now(), "g", func(partition uint32) bool { return partition == 2 }, false)
 	})
 }
 

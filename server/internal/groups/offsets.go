@@ -73,10 +73,15 @@ type partitionName struct {
 
 func (p Partition) name() partitionName { return partitionName{unique.Make(p.Topic), p.Index} }
 
+func (n partitionName) partition(number uint32) Partition {
+	return Partition{n.topic.Value(), n.index, number}
+}
+
 // storedOffset is a committed offset with the data needed to account for it, expire it and order it.
 type storedOffset struct {
 	Offset
 	partitionNumber uint32                // the cluster-wide partition number
+	stale           bool                  // Kafka would have deleted it by now: see expiry.go
 	quotaOwner      unique.Handle[string] // whose memory quota the offset counts against
 	committedAt     int64                 // time of the commit, in Unix milliseconds
 	retentionMillis int64                 // in milliseconds from the commit, or defaultRetention
@@ -90,6 +95,8 @@ type groupOffsets struct {
 	byPartition map[partitionName]storedOffset
 	peak        int   // the highest len(byPartition) since the map was allocated
 	emptySince  int64 // when the last member left, in Unix milliseconds
+	staleSince  int64 // when a stale offset was last used, in Unix milliseconds; 0 if none may be deleted
+	allStale    bool  // so the group itself does not count against a quota either
 }
 
 // forEmptyGroup returns the metadata to keep for a group that has committed offsets but no members. Such a group is
@@ -113,19 +120,42 @@ func (m *Machine) stored(group string) map[partitionName]storedOffset {
 	return nil
 }
 
+// charge adds n bytes, which may be negative, to the owner's quota or, if they are stale, to m.staleMemory.
+func (m *Machine) charge(owner string, stale bool, n int64) {
+	if stale {
+		m.staleMemory += n
+	} else {
+		m.config.Offsets.Add(owner, n)
+	}
+}
+
+// chargeOffset charges the memory of an offset if sign is 1, and gives it back if sign is -1.
+func (m *Machine) chargeOffset(p partitionName, o storedOffset, sign int64) {
+	m.charge(o.quotaOwner.Value(), o.stale, sign*o.memory(p.topic.Value()))
+}
+
+// setAllStale records whether a group has only stale offsets, and moves the charge for the group itself accordingly.
+func (m *Machine) setAllStale(group string, g *groupOffsets, allStale bool) {
+	if allStale != g.allStale {
+		m.charge(g.quotaOwner, g.allStale, -groupMemory(group))
+		m.charge(g.quotaOwner, allStale, groupMemory(group))
+		g.allStale = allStale
+	}
+}
+
 // putOffset stores a committed offset, and charges its memory even if that exceeds the quota.
 func (m *Machine) putOffset(group string, p partitionName, o storedOffset) {
-	quota := m.config.Offsets
 	g := m.offsets[group]
 	if g == nil {
 		g = &groupOffsets{quotaOwner: o.quotaOwner.Value(), byPartition: map[partitionName]storedOffset{}}
 		m.offsets[group] = g
-		quota.Add(g.quotaOwner, groupMemory(group))
+		m.config.Offsets.Add(g.quotaOwner, groupMemory(group))
 	}
+	m.setAllStale(group, g, false)
 	if old, replaced := g.byPartition[p]; replaced {
-		quota.Add(old.quotaOwner.Value(), -old.memory(p.topic.Value()))
+		m.chargeOffset(p, old, -1)
 	}
-	quota.Add(o.quotaOwner.Value(), o.memory(p.topic.Value()))
+	m.chargeOffset(p, o, +1)
 	g.byPartition[p] = o
 	g.peak = max(g.peak, len(g.byPartition))
 }
@@ -136,14 +166,13 @@ func (m *Machine) removeOffset(group string, p partitionName) {
 	if !exists {
 		return
 	}
-	quota := m.config.Offsets
 	g := m.offsets[group]
-	quota.Add(old.quotaOwner.Value(), -old.memory(p.topic.Value()))
+	m.chargeOffset(p, old, -1)
 	delete(g.byPartition, p)
 	switch n := len(g.byPartition); {
 	case n == 0:
 		delete(m.offsets, group)
-		quota.Add(g.quotaOwner, -groupMemory(group))
+		m.charge(g.quotaOwner, g.allStale, -groupMemory(group))
 	case n < g.peak/2:
 		// Go maps never shrink, so copy this one to free memory.
 		g.byPartition = remake(g.byPartition)
@@ -165,7 +194,7 @@ func (m *Machine) Offset(group string, p Partition) (Offset, bool) {
 func (m *Machine) Offsets(group string) map[Partition]Offset {
 	offsets := map[Partition]Offset{}
 	for p, o := range m.stored(group) {
-		offsets[Partition{p.topic.Value(), p.index, o.partitionNumber}] = o.Offset
+		offsets[p.partition(o.partitionNumber)] = o.Offset
 	}
 	return offsets
 }
@@ -296,65 +325,6 @@ func (m *Machine) Delete(
 		g.end()
 	}
 	return c, nil
-}
-
-// Expired returns the partitions in which a group's offset can be removed, because the partition was deleted or the
-// offset's retention has ended. As in Kafka, retention does not end during a rebalance, or while a member may need the
-// offset. The result is sorted, so that simulations are repeatable.
-func (m *Machine) Expired(now time.Time, group string, deleted func(partition uint32) bool) (expired []Partition) {
-	g := m.offsets[group]
-	if g == nil {
-		return nil
-	}
-	state := m.Overview(group).State
-	// The nodes' clocks differ, so the current time is somewhere between earliest and latest. Ages are measured up to
-	// earliest, so that nothing expires early.
-	earliest, latest := m.Clocks(now)
-	g.capTimestamps(latest)
-	var old []Partition
-	for name, o := range g.byPartition {
-		p := Partition{name.topic.Value(), name.index, o.partitionNumber}
-		since, retention := m.retentionOf(o, g, state)
-		switch {
-		case deleted(p.Number):
-			expired = append(expired, p)
-		case latest != unknownTime && earliest-since > retention:
-			old = append(old, p)
-		}
-	}
-	rebalancing := state != Empty && state != Stable
-	if len(old) > 0 && !rebalancing {
-		subscribed, err := m.Subscribed(group, old)
-		needed := func(p Partition) bool { return err != nil || subscribed[p.Topic] }
-		expired = append(expired, slices.DeleteFunc(old, needed)...)
-	}
-	slices.SortFunc(expired, Partition.Compare)
-	return expired
-}
-
-// capTimestamps moves the timestamps that lie in the future back to nowMillis, so that the group's offsets can expire.
-// Such timestamps were stored while the time was unknown, or came from clocks that were ahead.
-func (g *groupOffsets) capTimestamps(nowMillis int64) {
-	g.emptySince = min(g.emptySince, nowMillis)
-	for name, o := range g.byPartition {
-		if o.committedAt > nowMillis {
-			o.committedAt = nowMillis
-			g.byPartition[name] = o
-		}
-	}
-}
-
-// retentionOf returns from when, and for how long, a committed offset of a group in the given state is retained.
-func (m *Machine) retentionOf(o storedOffset, g *groupOffsets, state State) (sinceUnixMillis, millis int64) {
-	if o.retentionMillis != defaultRetention { // the commit had its own retention time
-		return o.committedAt, o.retentionMillis
-	}
-	since := o.committedAt
-	// For a group without members, retention begins no earlier than when the last member left.
-	if state == Empty {
-		since = max(since, g.emptySince)
-	}
-	return since, m.config.Retention.Milliseconds()
 }
 
 // majorityClock is the last reading of the clocks of a majority of the nodes. They showed times between low and high

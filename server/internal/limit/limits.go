@@ -74,6 +74,7 @@ type Reached struct {
 	Direct       Counter // memory for the batches of direct topics
 	Members      Counter // memory for group members
 	Offsets      Counter // memory for committed offsets
+	StaleOffsets Counter // the same memory: groups that have lost unused offsets
 	Partitions   Counter // number of partitions
 	Producers    Counter // number of idempotent producers
 	Sessions     Counter // memory for fetch sessions
