@@ -25,8 +25,7 @@ import (
 type ShareFetch struct {
 	Group  string
 	Holder share.Holder
-	// Acks and Partitions also receive the results. Neither may list a partition twice. Earlier partitions are served
-	// first.
+	// Acks and Partitions also receive the results. Neither may list a partition twice.
 	Acks       []ShareAcks
 	Partitions []SharePartition
 	// MaxRecords and MaxBytes limit the response. If both are positive and records are available, it has at least one.

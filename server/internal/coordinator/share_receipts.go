@@ -155,8 +155,7 @@ func (c *Coordinator) endsOf(topic string) (ends []catalog.Position) {
 	return ends
 }
 
-// receive runs on the leader, and serves an HTTP worker's request as a share fetch of all partitions of the topic,
-// starting with a random one.
+// receive runs on the leader, and serves an HTTP worker's request as a share fetch of all partitions of the topic.
 func (c *Coordinator) receive(caller *broker.Caller, r Receive) (got Received, err error) {
 	if err := cmp.Or(caller.CheckTopic(api.PermissionRead, r.Topic), c.beginShareRequest(caller, r.Group)); err != nil {
 		return got, err
@@ -190,9 +189,8 @@ func (c *Coordinator) receive(caller *broker.Caller, r Receive) (got Received, e
 	if planted.Bug("receipts not durable") {
 		f.Holder.IsHTTPWorker = false
 	}
-	first := c.scheduler.IntN(len(t.Partitions))
 	for i := range t.Partitions {
-		f.Partitions = append(f.Partitions, SharePartition{Ref: t.Partition((first + i) % len(t.Partitions))})
+		f.Partitions = append(f.Partitions, SharePartition{Ref: t.Partition(i)})
 	}
 	err = c.ShareFetch(caller, &f)
 	// The fetch would have created a missing group, so the name must belong to a group of another type.

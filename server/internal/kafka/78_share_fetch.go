@@ -61,7 +61,9 @@ func shareFetch(s *session, r *kmsg.ShareFetchRequest, resp *kmsg.ShareFetchResp
 	}
 	closesSession := r.ShareSessionEpoch == closeEpoch
 	if !closesSession {
-		f.Partitions = current.rotatedPartitions()
+		for _, p := range current.partitions {
+			f.Partitions = append(f.Partitions, coordinator.SharePartition{Ref: p.ref()})
+		}
 	}
 	err = s.options.Coordinator.ShareFetch(&s.caller, &f)
 	if closesSession {

@@ -52,16 +52,6 @@ func (o *shareSession) memory() int {
 	return shareSessionMemory + len(o.group) + len(o.partitions)*sharePartitionMemory
 }
 
-// rotatedPartitions returns the session's partitions in the order in which to fetch them. For fairness, it rotates them
-// by the session epoch, so that each request begins with a different one.
-func (o *shareSession) rotatedPartitions() (rotated []coordinator.SharePartition) {
-	for i := range o.partitions {
-		p := o.partitions[(int(o.epoch)+i)%len(o.partitions)]
-		rotated = append(rotated, coordinator.SharePartition{Ref: p.ref()})
-	}
-	return rotated
-}
-
 // checkShareSender validates the group id and member id of a ShareFetch or ShareAcknowledge request, and checks that
 // the user has the read permission on the group.
 func (s *session) checkShareSender(group, member *string) error {

@@ -1,7 +1,9 @@
 package share
 
 import (
+	"cmp"
 	"context"
+	"slices"
 	"time"
 
 	"github.com/zue-log/zue/replication/statelog"
@@ -106,9 +108,9 @@ func (g *group) unfinished(partitions []Partition) (u Unfinished) {
 }
 
 // Acquire is the first half of a share fetch: it locks up to n offsets of the named group for consumer h, and the
-// caller then reads their records. It visits the partitions in the given order, and locks offsets in at most MaxQueues
-// of them. It adds the delivery state that must be saved to c. The caller must not deliver anything until c and all
-// earlier changes are committed and the node's leadership is confirmed.
+// caller then reads their records. The partitions take turns across all of the group's consumers, and one call locks
+// offsets in at most MaxQueues of them. It adds the delivery state that must be saved to c. The caller must not deliver
+// anything until c and all earlier changes are committed and the node's leadership is confirmed.
 func (m *Machine) Acquire(
 	now time.Time, name string, h Holder, partitions []Partition, n int, c *statelog.Change,
 ) Acquisition {
@@ -117,21 +119,25 @@ func (m *Machine) Acquire(
 	g := m.groups[name]
 	result := Acquisition{Exists: g != nil, Settings: m.config.Settings(name)}
 	acquirer := acquirer{settings: &result.Settings, lock: newLock(h, now.Add(result.Settings.LockDuration)), stillWanted: n}
-	for i := range partitions {
-		q := m.queue(name, partitions[i].Number)
-		if q == nil {
-			result.Missing = append(result.Missing, i)
-		}
-		if q == nil || acquirer.stillWanted <= 0 || len(result.Deliveries) == MaxQueues {
-			continue
+	var line []queueInLine
+	line, result.Missing = m.lineUp(name, partitions)
+	for _, next := range line {
+		q, i := next.queue, next.position
+		if acquirer.stillWanted <= 0 || len(result.Deliveries) == MaxQueues {
+			break
 		}
 		if changeBytes >= maxSaveBytes {
 			result.Incomplete = true
-			continue
+			break
 		}
 		if locked := acquirer.take(q, &partitions[i]); len(locked) > 0 {
 			result.Deliveries = append(result.Deliveries, Delivery{Position: i, Partition: q.partition, Locked: locked})
 			q.unsaved = q.unsaved || acquirer.lock.durable()
+			// A partition that only got what the others have left of the fetch keeps its turn.
+			if len(result.Deliveries) == 1 || acquirer.stillWanted > 0 {
+				g.turns++
+				q.lastTurn = g.turns
+			}
 		}
 		changeBytes += q.save(c)
 	}
@@ -147,6 +153,29 @@ func (m *Machine) Acquire(
 		}
 	}
 	return result
+}
+
+// queueInLine is the delivery state of a partition, with the partition's index among those of a fetch.
+type queueInLine struct {
+	queue    *queue
+	position int
+}
+
+// lineUp returns the partitions of a fetch in the order in which to serve them: the one that has waited longest for its
+// turn comes first. missing holds the indexes of the partitions that the group has never read.
+func (m *Machine) lineUp(name string, partitions []Partition) (line []queueInLine, missing []int) {
+	line = make([]queueInLine, 0, len(partitions))
+	for i := range partitions {
+		if q := m.queue(name, partitions[i].Number); q != nil {
+			line = append(line, queueInLine{q, i})
+		} else {
+			missing = append(missing, i)
+		}
+	}
+	slices.SortFunc(line, func(a, b queueInLine) int {
+		return cmp.Or(cmp.Compare(a.queue.lastTurn, b.queue.lastTurn), cmp.Compare(a.position, b.position))
+	})
+	return line, missing
 }
 
 // nextWakeup returns a context on which a share fetch can wait. It is canceled when records may have become available
@@ -291,6 +320,10 @@ func (m *Machine) Settle(name string, h Holder, deliveries []Delivery) (c statel
 	for i := range deliveries {
 		d := &deliveries[i]
 		if q := m.queue(name, d.Partition); q != nil && !d.Complete() {
+			// If earlier partitions have filled the response, this one has missed its turn.
+			if i > 0 && len(d.Found) == 0 {
+				q.lastTurn = 0
+			}
 			q.settle(h, d)
 			q.save(&c)
 		}

@@ -26,6 +26,7 @@ type queue struct {
 	unsaved             bool   // the state has changed since it was last written to the log
 	saveScheduled       bool   // a later tick will write it
 	lastFetchGotRetries bool   // if so, the next fetch prefers new records
+	lastTurn            uint64 // group.turns after this partition's last turn; fetches begin with the lowest
 }
 
 // inFlightRun is a non-empty range of in-flight offsets, [first, end), that have the same lock and delivery count.

@@ -175,6 +175,7 @@ type group struct {
 	epoch      int32
 	members    map[string]*member
 	queues     map[uint32]*queue // the delivery state, by partition number
+	turns      uint64            // counts the turns that its partitions have had in fetches
 
 	pendingOffsets int // number of offsets that are in flight, or wait for a retry or a dead letter
 	failedRanges   int // number of offset ranges that have failed, or were queued again after failing
