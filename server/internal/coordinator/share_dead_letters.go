@@ -3,6 +3,7 @@ package coordinator
 import (
 	"bytes"
 	"cmp"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -228,8 +229,13 @@ func (o *deadLetterBuilder) add(l share.DeadLetter) error {
 		// headers.
 		deadLetter.Timestamp = 0
 		deadLetter.Headers = slices.DeleteFunc(slices.Clone(deadLetter.Headers), isReserved)
-		deadLetter.Headers = append(deadLetter.Headers, o.headers(l, topic, index)...)
-		err = o.write(l, int(index)%len(o.topic.Partitions), deadLetter)
+		headers := o.headers(l, topic, index)
+		deadLetter.Headers = append(deadLetter.Headers, headers...)
+		target := int(index) % len(o.topic.Partitions)
+		err = o.write(l, target, deadLetter)
+		if errors.Is(err, errcode.TooLarge) { // the headers still lead to the original
+			err = o.write(l, target, batch.Record{Headers: headers})
+		}
 	}
 	if err != nil {
 		return fmt.Errorf("offset %d in partition %d of %s: %w", l.Offset, index, topic, err)
@@ -274,8 +280,7 @@ func (o *deadLetterBuilder) write(l share.DeadLetter, index int, deadLetter batc
 	number := o.topic.Partitions[index]
 	size := batch.Size(records, 0)
 	if size > share.MaxBatchBytes || len(deadLetter.Headers) > batch.MaxHeaders {
-		return errcode.New(errcode.TooLarge,
-			"a dead letter can have %d bytes and %d headers: set errors.deadletterqueue.copy.record.enable=false",
+		return errcode.New(errcode.TooLarge, "a dead letter can have %d bytes and %d headers",
 			share.MaxBatchBytes, batch.MaxHeaders)
 	}
 	d := cmp.Or(o.drafts[number], &deadLetterBatch{batch: batch.NewBuilder(nil)})
