@@ -43,7 +43,7 @@ func TestReleaseWithADelay(t *testing.T) {
 	n.start()
 	a = newAPI(t, n.addr)
 	a.settle(http.StatusOK, "accept", "", jobs...)
-	require.JSONEq(t, `{"deliveries":[],"lock_ms":3600000,"delivery_limit":5,"backoff_ms":1000,"locked":0,"delayed":1}`,
+	require.JSONEq(t, `{"deliveries":[],"lock_ms":3600000,"delivery_limit":2147483647,"backoff_ms":1000,"locked":0,"delayed":1}`,
 		a.want(http.StatusOK, "POST /v1/queues/g/receive", `{"topic":"default"}`))
 }
 

@@ -214,7 +214,7 @@ func TestNewPartitionsOfAQueueBeginAtTheirStart(t *testing.T) {
 	a, k := newAPI(t, addr), kafkaClient(t, addr)
 	createTopics(t, k, nil, "jobs")
 	a.put("jobs", 0, "old")
-	const fromTheEnd = `{"topic":"jobs","limit":9}`
+	const fromTheEnd = `{"topic":"jobs","limit":9,"from":"end"}`
 	require.Contains(t, a.want(http.StatusOK, "POST /v1/queues/g/receive", fromTheEnd), `"deliveries":[]`)
 	grown, err := kadm.NewClient(k).UpdatePartitions(t.Context(), 2, "jobs")
 	require.NoError(t, err)

@@ -24,6 +24,40 @@ func TestWorkOutlastsAnOutage(t *testing.T) {
 	require.Equal(t, "xxxx", got.stdout)
 }
 
+// The command has worked before, and only one job fails, so nothing suggests that the command is broken.
+func TestWorkKeepsRetryingAJob(t *testing.T) {
+	t.Parallel()
+	port, _ := startServer(t, "true", "[ $ZUE_DELIVERY_COUNT = 9 ] && echo done")
+	run := runOn(t, port)
+	require.Equal(t, exitOK, run("", "group alter g share.retry.backoff.max.ms=1").code)
+	const evaluate = `eval "$(cat)"`
+	got := drain(t, port, "--give-up-after 1h", evaluate)
+	require.Equal(t, exitOK, got.code, got.stderr)
+	require.Equal(t, "done\n", got.stdout)
+
+	appendValues(t, port, "true", "false")
+	got = drain(t, port, "--give-up-after 1ms", evaluate)
+	require.Equal(t, exitFailed, got.code)
+	require.Contains(t, got.stderr, "the jobs remain in the queue")
+	require.Equal(t, ok("no failed jobs\n"), run("", "group failed"))
+
+	require.Equal(t, exitOK, drain(t, port, "--give-up-after 1h", "exit 65").code)
+	require.Regexp(t, `g +default +0 +3 +rejected`, run("", "group failed").stdout)
+}
+
+// The job's next retry is an hour away, so the worker has no failure of its own to go by.
+func TestWorkUntilEmptyDoesNotWaitForJobsThatKeepFailing(t *testing.T) {
+	t.Parallel()
+	port, _ := startServer(t, "a")
+	for _, c := range []struct{ backoff, count string }{{"1", "4"}, {"1h", "1"}} {
+		require.Equal(t, exitOK, runOn(t, port)("", "group alter g share.retry.backoff.ms="+c.backoff).code)
+		require.Equal(t, exitOK, startWork(t.Context(), "127.0.0.1:"+port, "-n "+c.count, "false").wait().code)
+	}
+	got := drain(t, port, "--give-up-after 1ms", "cat")
+	require.Equal(t, exitFailed, got.code)
+	require.Contains(t, got.stderr, "1 job keeps failing")
+}
+
 func TestWorkStopsIfTheCommandAlwaysFails(t *testing.T) {
 	t.Parallel()
 	for _, jobs := range []int{1, 20} {
@@ -54,7 +88,7 @@ func TestWorkStopsIfItsGroupIsDeleted(t *testing.T) {
 	require.Contains(t, got.stderr, "the share group was deleted")
 }
 
-// The group would begin at the end of the new topic, and skip its jobs without a word.
+// The new topic may have nothing to do with the old one.
 func TestWorkStopsIfItsTopicIsCreatedAgain(t *testing.T) {
 	t.Parallel()
 	port, _ := startServer(t)

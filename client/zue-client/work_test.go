@@ -90,10 +90,11 @@ func TestWorkAcknowledgesByExitCode(t *testing.T) {
 	require.Equal(t, ok(""), drain(t, port, "", "cat"))
 }
 
-func TestWorkBeginsAtTheEnd(t *testing.T) {
+func TestWorkBeginsAtTheStart(t *testing.T) {
 	t.Parallel()
 	port, _ := startServer(t, "old")
-	require.Equal(t, ok(""), startWork(t.Context(), "127.0.0.1:"+port, "--until-empty", "cat").wait())
+	require.Equal(t, ok(""), startWork(t.Context(), "127.0.0.1:"+port, "-g other --from end --until-empty", "cat").wait())
+	require.Equal(t, ok("old"), startWork(t.Context(), "127.0.0.1:"+port, "--until-empty", "cat").wait())
 	appendValues(t, port, "a", "b", "c")
 	require.Equal(t, ok("a"), drain(t, port, "--count 1 --parallel 3", "cat"))
 	require.Equal(t, ok("bc"), drain(t, port, "", "cat"))

@@ -44,9 +44,10 @@ type GroupSummary struct {
 	Topics  []string `json:"topics" doc:"The first 10 topics in which the group has offsets."`
 	Hidden  int      `json:"hidden_offsets,omitempty" doc:"The number of offsets that the lag leaves out, because the user may not describe their topics."`
 
-	LagTime    *LagTime  `json:"lag_time,omitempty" doc:"Missing if it is unknown."`
-	LagTrend   *LagTrend `json:"lag_trend,omitempty" doc:"Missing if it is unknown, or if the lag leaves out some topics."`
-	FailedJobs uint64    `json:"failed_jobs,omitempty" doc:"The number of jobs that a share group could redrive in the topics that the lag counts."`
+	LagTime     *LagTime  `json:"lag_time,omitempty" doc:"Missing if it is unknown."`
+	LagTrend    *LagTrend `json:"lag_trend,omitempty" doc:"Missing if it is unknown, or if the lag leaves out some topics."`
+	FailedJobs  uint64    `json:"failed_jobs,omitempty" doc:"The number of jobs that a share group could redrive in the topics that the lag counts."`
+	FailingJobs int       `json:"failing_jobs,omitempty" doc:"The number of jobs in these topics that have failed at least 5 times, and that the group retries without a limit."`
 }
 
 // LagTime is the lag of a group as a time: the age of its oldest unread record, by that record's timestamp.
@@ -146,6 +147,7 @@ type GroupOffset struct {
 type QueueState struct {
 	Locked  int      `json:"locked" doc:"Records that are locked by workers."`
 	Delayed int      `json:"delayed" doc:"Records that wait for a retry."`
+	Failing int      `json:"failing,omitempty" doc:"Records that have failed at least 5 times, and that the group retries without a limit."`
 	Dropped uint64   `json:"dropped" doc:"Records that were given up without a dead letter, and neither redriven nor forgotten since."`
 	Dead    int      `json:"unwritten_dead_letters" doc:"Records that wait for their dead letters."`
 	Age     *float64 `json:"oldest_age_seconds" doc:"The age of the first unfinished record. null if there is none, or if the request has already read 64 MiB."`

@@ -54,6 +54,7 @@ func settingValues(s share.Settings) map[string]*string {
 		"share.retry.backoff.ms":           millis(s.Backoff.First),
 		"share.delivery.count.limit":       new(strconv.Itoa(s.DeliveryLimit)),
 		"share.partition.max.record.locks": new(strconv.Itoa(s.MaxLocks)),
+		"share.isolation.level":            new("read_uncommitted"),
 	}
 	if s.ReadCommitted {
 		values["share.isolation.level"] = new("read_committed")

@@ -24,6 +24,7 @@ import (
 
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/planted"
 	"github.com/zue-log/zue/replication/scheduler"
 	"github.com/zue-log/zue/replication/statelog"
@@ -145,6 +146,8 @@ func (c *Coordinator) newMachine() *txn.Machine {
 		KeepStale: c.options.KeepStaleOffsets,
 		Locks:     c.locks,
 		Dropped:   c.drops.add,
+
+		SafeDefaults: func() bool { return node.Catalog().Level() >= catalog.SafeDefaultsLevel },
 	})
 	// Expiry uses the clocks of a majority of the nodes, so that one wrong clock cannot delete anything early.
 	low, high := node.Clocks(limits.Stopping)

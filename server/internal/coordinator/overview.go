@@ -109,6 +109,11 @@ func (c *Coordinator) findGroups(caller *broker.Caller, q *api.GroupQuery) (foun
 			Topics: append([]string{}, topics[:min(len(topics), maxShownTopics)]...),
 			Hidden: g.hidden,
 		}
+		for _, o := range offsets {
+			if o.Queue != nil {
+				summary.FailingJobs += o.Queue.Failing
+			}
+		}
 		found = append(found, foundGroup{summary, backlogOf(offsets, maxPartitionLags), hashLag(d.Name, offsets)})
 	}
 	return found, nil

@@ -235,6 +235,9 @@ func (o *deadLetterBuilder) add(l share.DeadLetter) error {
 		err = o.write(l, target, deadLetter)
 		if errors.Is(err, errcode.TooLarge) { // the headers still lead to the original
 			err = o.write(l, target, batch.Record{Headers: headers})
+			if errors.Is(err, errcode.NoKey) { // the topic is compacted
+				err = o.write(l, target, batch.Record{Key: deadLetter.Key, Headers: headers})
+			}
 		}
 	}
 	if err != nil {

@@ -134,6 +134,9 @@ func (f *shareFetch) run() error {
 		if inGap && c.now().Sub(deadline) < c.limits.Timeouts.Fetch {
 			continue
 		}
+		for _, d := range acquired.Deliveries { // an HTTP worker must not take the queue for finished
+			f.Unfinished.Delayed += share.Count(d.Locked)
+		}
 		if !f.await(&acquired, deadline.Sub(c.now())) {
 			return nil
 		}
@@ -391,7 +394,7 @@ func (f *shareFetch) searchStarts(searches []startOffsetSearch, age time.Duratio
 // that share.auto.offset.reset selects. missing holds indexes into f.readable.
 func (f *shareFetch) initPartitions(missing []int, settings *share.Settings) error {
 	c := f.coordinator
-	reset := cmp.Or(f.Reset, &settings.Reset)
+	reset := cmp.Or(f.Reset, settings.ResetFor(f.Holder))
 	var positions []share.Position
 	var searches []startOffsetSearch
 	var topic broker.Topic

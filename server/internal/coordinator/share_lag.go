@@ -38,7 +38,9 @@ func (c *Coordinator) shareGroupProgress(caller *broker.Caller, group string) (g
 	for _, q := range queues {
 		if q.Exists {
 			state := &QueueState{
-				QueueState: api.QueueState{Locked: q.Locked, Delayed: q.Delayed, Dropped: q.Dropped, Dead: q.Dead},
+				QueueState: api.QueueState{
+					Locked: q.Locked, Delayed: q.Delayed, Failing: q.Failing, Dropped: q.Dropped, Dead: q.Dead,
+				},
 				backlog: broker.Span{
 					Partition: broker.Numbered(q.Partition.Number()),
 					From:      q.Start,
@@ -155,6 +157,12 @@ func LargestCounts(counts map[string]int) (all []GroupCount) {
 
 // FailingDeadLetters returns the number of groups whose last attempt to write dead letters has failed.
 func (c *Coordinator) FailingDeadLetters() int { return int(c.failingDeadLetters.Load()) }
+
+// FailingJobs returns, by share group, the number of jobs that keep failing and are retried without a limit. It returns
+// nil on a follower, and checks no permissions.
+func (c *Coordinator) FailingJobs() map[string]int {
+	return peek(c, func(m *txn.Machine, _ time.Time) map[string]int { return m.Shares.Failing() })
+}
 
 // FullOfDelays returns the number of share-partitions that have stopped delivering new records because too many records
 // are waiting for a delayed retry.

@@ -207,7 +207,7 @@ func (f *ShareFetch) workerResponse(err error) (Received, error) {
 	got := Received{
 		Holder:        f.Holder.Name,
 		Lock:          f.Settings.LockDuration,
-		DeliveryLimit: f.Settings.DeliveryLimit,
+		DeliveryLimit: f.Settings.LimitFor(f.Holder),
 		Backoff:       f.Settings.Backoff.First,
 	}
 	for _, p := range f.Partitions {

@@ -8,8 +8,8 @@ import (
 
 const settingsHead = `# Group settings
 
-Names and defaults are Kafka's. The guides to [consumer groups](../guides/groups.md#settings) and
-[work queues](../guides/queues.md#settings) say how to change them.
+Names and defaults are Kafka's, except for the retry backoff and the default isolation level. The guides to
+[consumer groups](../guides/groups.md#settings) and [work queues](../guides/queues.md#settings) say how to change them.
 `
 
 func TestSettingsReferencePage(t *testing.T) {

@@ -182,6 +182,8 @@ type Config struct {
 	Locks *share.Locks
 	// Dropped is called when share groups have given up on records without writing dead letters.
 	Dropped func([]share.Drop)
+	// SafeDefaults reports whether the cluster has reached catalog.SafeDefaultsLevel. If it is nil, it has.
+	SafeDefaults func() bool
 }
 
 // Machine holds the members, committed offsets and settings of all groups. It implements [statelog.Machine], and is not
@@ -211,6 +213,9 @@ type Machine struct {
 
 // New returns a machine without groups.
 func New(c Config) *Machine {
+	if c.SafeDefaults == nil {
+		c.SafeDefaults = func() bool { return true }
+	}
 	m := &Machine{
 		config:              c,
 		groups:              map[string]*group{},
@@ -222,7 +227,7 @@ func New(c Config) *Machine {
 	}
 	m.Shares = share.New(share.Config{
 		Members: c.Members, Queues: c.Offsets, Settings: m.shareSettings, CheckName: m.checkShareName, Locks: c.Locks,
-		Clocks: m.Clocks, Dropped: c.Dropped,
+		Clocks: m.Clocks, Dropped: c.Dropped, SafeDefaults: c.SafeDefaults,
 	})
 	return m
 }

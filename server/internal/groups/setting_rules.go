@@ -27,7 +27,8 @@ type settingRule struct {
 	want  string
 }
 
-// The group settings. Names and defaults are Kafka's, except for the retry backoff, which Kafka does not have.
+// The group settings. Names and defaults are Kafka's, except for the default isolation level, and for the retry backoff,
+// which Kafka does not have.
 var (
 	heartbeatInterval = millisRule("consumer.heartbeat.interval.ms", 5*time.Second, minHeartbeat, maxSession,
 		"The time between two heartbeats of a member with the consumer protocol.")
@@ -46,18 +47,20 @@ var (
 	shareReset = &settingRule{
 		name:         "share.auto.offset.reset",
 		defaultValue: "latest",
-		doc:          "Where a share group begins in a partition: latest, earliest, or by_duration:PnDTnHnMn.nS.",
-		kind:         Text,
-		parse:        func(s string) (string, bool) { _, ok := parseReset(s); return s, ok },
-		want:         "latest, earliest, or like by_duration:PT1H",
+		doc: "Where a share group begins in a partition: latest, earliest, or by_duration:PnDTnHnMn.nS. " +
+			"Unless the group sets it, zue-client work and HTTP workers begin at the earliest record.",
+		kind:  Text,
+		parse: func(s string) (string, bool) { _, ok := parseReset(s); return s, ok },
+		want:  "latest, earliest, or like by_duration:PT1H",
 	}
 	deliveryLimit = numberRule("share.delivery.count.limit", 5, 1, 1000, "",
-		"The maximum number of times that a share group delivers a record.")
+		"The maximum number of times that a share group delivers a record. Unless the group sets it or has a "+
+			"dead-letter topic, zue-client work and HTTP workers have no limit.")
 	shareHeartbeat = millisRule("share.heartbeat.interval.ms", 5*time.Second, minHeartbeat, maxSession,
 		"The time between two heartbeats of a member of a share group.")
 	shareIsolation = &settingRule{
 		name:         "share.isolation.level",
-		defaultValue: "read_uncommitted",
+		defaultValue: "read_committed",
 		doc:          "With read_committed, a share group gets no records of open or aborted transactions.",
 		kind:         Text,
 		parse:        func(s string) (string, bool) { return s, s == "read_committed" || s == "read_uncommitted" },

@@ -61,10 +61,22 @@ func (s overrides) duration(rule *settingRule) time.Duration {
 func (m *Machine) Settings(group string) (all []Setting) {
 	s := m.settings[group]
 	for _, rule := range settingRules {
-		_, own := s.values[rule]
-		all = append(all, Setting{rule.name, s.value(rule), rule.defaultValue, rule.doc, rule.kind, own})
+		all = append(all, m.setting(s, rule))
 	}
 	return all
+}
+
+// setting describes one setting of a group, with the default of the cluster's format level.
+func (m *Machine) setting(s overrides, rule *settingRule) Setting {
+	defaultValue := rule.defaultValue
+	if rule == shareIsolation && !m.config.SafeDefaults() {
+		defaultValue = "read_uncommitted" // what an older node applies when it leads
+	}
+	value, own := s.values[rule]
+	if !own {
+		value = defaultValue
+	}
+	return Setting{rule.name, value, defaultValue, rule.doc, rule.kind, own}
 }
 
 // Configured returns the names of the groups that override at least one setting, in no particular order.

@@ -14,16 +14,20 @@ const shareType, shareAssignor = "share", "simple"
 func (m *Machine) shareSettings(group string) share.Settings {
 	s := m.settings[group]
 	reset, _ := parseReset(s.value(shareReset)) // the value was validated when it was set
+	_, hasReset := s.values[shareReset]
+	_, hasLimit := s.values[deliveryLimit]
 	return share.Settings{
-		Session:       s.duration(shareSession),
-		Heartbeat:     s.duration(shareHeartbeat),
-		LockDuration:  s.duration(lockDuration),
-		Renew:         s.value(shareRenew) == "true",
-		DeliveryLimit: s.number(deliveryLimit),
-		MaxLocks:      s.number(maxLocks),
-		ReadCommitted: s.value(shareIsolation) == "read_committed",
-		Reset:         reset,
-		Backoff:       s.backoff(),
+		Session:              s.duration(shareSession),
+		Heartbeat:            s.duration(shareHeartbeat),
+		LockDuration:         s.duration(lockDuration),
+		Renew:                s.value(shareRenew) == "true",
+		DeliveryLimit:        s.number(deliveryLimit),
+		KeepRetrying:         !hasLimit && s.value(deadLetterTopic) == "" && m.Shares.HasSafeDefaults(group),
+		MaxLocks:             s.number(maxLocks),
+		ReadCommitted:        m.setting(s, shareIsolation).Value == "read_committed",
+		Reset:                reset,
+		WorkersStartEarliest: !hasReset && m.config.SafeDefaults(),
+		Backoff:              s.backoff(),
 		DeadLetters: share.DeadLetterSettings{
 			Topic: s.value(deadLetterTopic),
 			Copy:  s.value(deadLetterCopy) == "true",

@@ -93,15 +93,25 @@ type Acquisition struct {
 }
 
 // Unfinished counts the offsets that a group cannot deliver now, but may deliver later.
-type Unfinished struct{ Locked, Delayed int }
+type Unfinished struct {
+	// Delayed counts the offsets that are not locked. They wait for a retry, for the end of an open transaction, or for
+	// room in the group.
+	Locked, Delayed int
+	// Failing counts those of the delayed offsets that keep failing. It is 0 unless the group keeps retrying, so a node
+	// that does not know the field never receives it.
+	Failing int `json:",omitempty"`
+}
 
-// unfinished counts the group's records in the given partitions that are locked or wait for a delayed retry.
-func (g *group) unfinished(partitions []Partition) (u Unfinished) {
+// unfinished counts the group's records in the given partitions that it cannot deliver now.
+func (g *group) unfinished(partitions []Partition, s *Settings) (u Unfinished) {
 	for _, p := range partitions {
 		if q := g.queues[p.Number]; q != nil {
 			progress := q.progress(p.Start)
 			u.Locked += progress.Locked
-			u.Delayed += progress.Delayed
+			u.Delayed += int(progress.Backlog(p.End)) - progress.Locked - progress.Dead
+			if s.KeepRetrying {
+				u.Failing += q.parked.failing
+			}
 		}
 	}
 	return u
@@ -119,6 +129,12 @@ func (m *Machine) Acquire(
 	g := m.groups[name]
 	result := Acquisition{Exists: g != nil, Settings: m.config.Settings(name)}
 	acquirer := acquirer{settings: &result.Settings, lock: newLock(h, now.Add(result.Settings.LockDuration)), stillWanted: n}
+	if result.Settings.KeepRetrying && g.isFull() {
+		// The failing jobs may be in partitions that nobody fetches.
+		for _, q := range g.sortedQueues() {
+			q.requeueFailing()
+		}
+	}
 	var line []queueInLine
 	line, result.Missing = m.lineUp(name, partitions)
 	for _, next := range line {
@@ -133,8 +149,9 @@ func (m *Machine) Acquire(
 		if locked := acquirer.take(q, &partitions[i]); len(locked) > 0 {
 			result.Deliveries = append(result.Deliveries, Delivery{Position: i, Partition: q.partition, Locked: locked})
 			q.unsaved = q.unsaved || acquirer.lock.durable()
-			// A partition that only got what the others have left of the fetch keeps its turn.
-			if len(result.Deliveries) == 1 || acquirer.stillWanted > 0 {
+			// A partition keeps its turn if it would have delivered more as the first one.
+			servedInFull := acquirer.stillWanted > 0 && !acquirer.skippedAlone
+			if len(result.Deliveries) == 1 || servedInFull {
 				g.turns++
 				q.lastTurn = g.turns
 			}
@@ -149,7 +166,7 @@ func (m *Machine) Acquire(
 		// Nothing was locked, so the fetch may have to wait.
 		result.Freed = g.nextWakeup()
 		if h.IsHTTPWorker {
-			result.Unfinished = g.unfinished(partitions)
+			result.Unfinished = g.unfinished(partitions, &result.Settings)
 		}
 	}
 	return result
@@ -202,14 +219,22 @@ type acquirer struct {
 	lock        *lock
 	stillWanted int  // number of offsets that the request still wants
 	lockedAny   bool // it has locked at least one offset
+
+	// These describe the partition that the fetch is visiting.
+	othersHaveTurn bool // other records come before retries, so no retry may take the whole fetch
+	skippedAlone   bool // a record must wait for a fetch that begins with its partition
 }
 
 // take locks offsets of one partition for a share fetch, and returns them. It first takes those that are ready for
 // redelivery, and then new ones.
 func (t *acquirer) take(q *queue, p *Partition) []Range {
+	t.othersHaveTurn, t.skippedAlone = false, false
 	q.expire(p.Start) // give up on the records below the log start offset
 	readableEnd := p.ReadableEnd(t.settings)
 	undelivered := readableEnd - min(q.deliveredUpTo, readableEnd)
+	if t.settings.KeepRetrying && q.parked.countByState[delayed] >= maxRetrying {
+		q.requeueFailing()
+	}
 	t.admitRedeliveries(q, undelivered)
 	locked := t.lockRedeliveries(q, readableEnd)
 	if n := t.capacity(q, undelivered); n > 0 {
@@ -229,9 +254,9 @@ func (t *acquirer) lockRedeliveries(q *queue, endOffset uint64) (locked []Range)
 			continue
 		}
 		n := min(uint64(t.stillWanted), min(r.end, endOffset)-r.first)
-		// On its last attempt, a record is delivered alone. If it crashes the worker, no other record loses an attempt.
-		alone := t.settings.DeliveryLimit > 2 && r.onLastAttempt(t.settings)
+		alone := t.settings.deliversAlone(t.lock.holder, r.failures)
 		if alone && t.lockedAny {
+			t.skippedAlone = true
 			continue
 		}
 		if alone {
@@ -255,11 +280,22 @@ func (t *acquirer) add(locked []Range, r *inFlightRun) []Range {
 // whose backoff has ended, then the failed records that an operator has redriven. undelivered is the number of the
 // partition's records that were never delivered.
 func (t *acquirer) admitRedeliveries(q *queue, undelivered uint64) {
-	retries := q.unpark(delayed, t.maxRetries(q, undelivered))
+	retries := t.unpark(q, delayed, &q.nextRetry, t.maxRetries(q, undelivered))
 	q.lastFetchGotRetries = retries > 0
 
-	maxRedriven := t.capacity(q, q.parked.countByState[redriven])
-	q.unpark(redriven, min(t.stillWanted-retries, maxRedriven))
+	redrivenCount := q.parked.countByState[redriven]
+	if redrivenCount == 0 || retries == t.stillWanted {
+		return
+	}
+	// Redriven records take turns with new ones, because those that keep failing may be redriven again and again.
+	room := t.capacity(q, redrivenCount+undelivered)
+	if room <= 0 {
+		return
+	}
+	if q.lastFetchGotRedriven {
+		room -= t.capacity(q, undelivered)
+	}
+	q.lastFetchGotRedriven = t.unpark(q, redriven, &q.nextRedriven, min(t.stillWanted-retries, room)) > 0
 }
 
 // maxRetries returns how many records whose retry backoff has ended a share fetch may take from a partition. A negative
@@ -277,7 +313,9 @@ func (t *acquirer) maxRetries(q *queue, undelivered uint64) int {
 	// a worker from ever getting another job.
 	if q.lastFetchGotRetries {
 		otherRecords := undelivered + q.parked.countByState[redriven]
-		retries -= max(t.capacity(q, otherRecords), 0)
+		others := max(t.capacity(q, otherRecords), 0)
+		t.othersHaveTurn = others > 0
+		retries -= others
 	}
 	return retries
 }
@@ -293,7 +331,7 @@ func (t *acquirer) capacity(q *queue, candidates uint64) int {
 	n := int(min(uint64(t.stillWanted), candidates))
 	n = min(n, t.settings.MaxLocks-q.inFlightCount, maxPending-g.pendingOffsets)
 	// Delivery also stops while too many records wait for their dead letters, or for a delayed retry.
-	n = min(n, MaxLocks-q.parked.unwrittenDeadLetters(), maxDelayed-int(q.parked.countByState[delayed]))
+	n = min(n, MaxLocks-q.parked.unwrittenDeadLetters(), t.settings.delayedLimit()-int(q.parked.countByState[delayed]))
 	for n > 0 && !g.hasMemoryFor(n) {
 		n /= 2
 	}
@@ -301,6 +339,9 @@ func (t *acquirer) capacity(q *queue, candidates uint64) int {
 	g.atLimit = g.atLimit || n <= 0
 	return n
 }
+
+// isFull reports whether the group has no room for another pending offset.
+func (g *group) isFull() bool { return g.pendingOffsets >= maxPending || !g.hasMemoryFor(1) }
 
 // hasMemoryFor reports whether the memory quota allows the group n more in-flight offsets.
 func (g *group) hasMemoryFor(n int) bool {

@@ -1,6 +1,7 @@
 package share
 
 import (
+	"iter"
 	"math"
 	"slices"
 	"sort"
@@ -67,6 +68,9 @@ type parkedSpan struct {
 
 func (s parkedSpan) length() uint64 { return s.end - s.first }
 
+// isFailing reports whether the offsets wait for a retry after at least FailingAfter failed deliveries.
+func (s parkedSpan) isFailing() bool { return s.state == delayed && s.failures >= FailingAfter }
+
 // within returns the intersection of s with [first, end). The intersection must not be empty.
 func (s parkedSpan) within(first, end uint64) parkedSpan {
 	s.first = max(s.first, first)
@@ -100,6 +104,7 @@ type parkedOffsets struct {
 	spans        []parkedSpan       // sorted
 	countByState [stateCount]uint64 // number of offsets in each state
 	failedRanges int                // number of failed and redriven spans
+	failing      int                // number of delayed offsets that have failed at least FailingAfter times
 	nextDue      time.Duration      // no delayed offset is due earlier
 
 	// The log stores a snapshot of spans, plus the edits that were made since. When there are too many edits, they are
@@ -210,6 +215,9 @@ func (q *queue) setSpan(s parkedSpan) {
 func (q *queue) countSpan(s parkedSpan, sign int) {
 	g := q.group
 	q.parked.countByState[s.state] += uint64(sign) * s.length()
+	if s.isFailing() {
+		q.parked.failing += sign * int(s.length())
+	}
 	if s.state == delayed || s.state.awaitsDeadLetter() {
 		// These offsets are pending: they wait for a retry, or to be written to the dead-letter topic. Charge memory
 		// for each offset, so that the range can be split later without asking for more.
@@ -227,19 +235,48 @@ func (q *queue) countSpan(s parkedSpan, sign int) {
 	g.machine.config.Queues.Add(g.quotaOwner, int64(sign)*spanMemory)
 }
 
-// unpark puts up to n waiting offsets back in flight, the lowest first, and returns their number. state selects which:
-// delayed for retries whose backoff has ended, or redriven for failed records that an operator has requeued.
-func (q *queue) unpark(state State, n int) (moved int) {
+// around returns all spans, beginning at the given offset and wrapping around at the end.
+func (p *parkedOffsets) around(offset uint64) iter.Seq[parkedSpan] {
+	return func(yield func(parkedSpan) bool) {
+		for _, s := range p.spans[p.search(offset):] {
+			if !yield(s.within(offset, math.MaxUint64)) {
+				return
+			}
+		}
+		for _, s := range p.spans {
+			if s.first >= offset || !yield(s.within(0, offset)) {
+				return
+			}
+		}
+	}
+}
+
+// unpark puts up to n waiting offsets back in flight for a fetch, and returns their number. state selects which: delayed
+// for retries whose backoff has ended, or redriven for failed records that were requeued. The search begins at *next,
+// and advances it.
+func (t *acquirer) unpark(q *queue, state State, next *uint64, n int) (moved int) {
+	if n <= 0 {
+		return 0
+	}
 	var ready []parkedSpan
 	now := q.group.machine.uptime()
-	for _, s := range q.parked.spans {
-		if moved >= n {
-			break
+	for s := range q.parked.around(*next) {
+		if s.state != state || s.due > now {
+			continue
 		}
-		if s.state == state && s.due <= now {
-			s = s.within(s.first, s.first+uint64(n-moved))
-			ready = append(ready, s)
-			moved += int(s.length())
+		// Take no more than the fetch can deliver, because the rest would stay in flight, ahead of all new records.
+		if t.settings.deliversAlone(t.lock.holder, int(s.failures)) {
+			if moved > 0 || t.othersHaveTurn {
+				break
+			}
+			n = 1
+		}
+		s = s.within(s.first, s.first+uint64(n-moved))
+		ready = append(ready, s)
+		moved += int(s.length())
+		*next = s.end
+		if moved == n {
+			break
 		}
 	}
 	q.removeParked(ready...)
@@ -247,6 +284,58 @@ func (q *queue) unpark(state State, n int) (moved int) {
 		q.insert(inFlightRun{first: s.first, end: s.end, failures: int(s.failures), retry: true})
 	}
 	return moved
+}
+
+// requeueFailing makes room for new jobs in a group that is full of jobs that keep failing. It redrives those whose
+// delay has ended, because consecutive redriven offsets merge into one range, which does not count as pending.
+func (q *queue) requeueFailing() {
+	if q.parked.failing == 0 || !q.hasRetryDue() {
+		return
+	}
+	var due []parkedSpan
+	now := q.group.machine.uptime()
+	for _, s := range q.parked.spans {
+		if s.isFailing() && s.due <= now {
+			due = appendSpan(due, s.withState(redriven))
+		}
+	}
+	for len(due) > 0 && !q.group.hasRoomForFailedRanges(len(due)) {
+		due = due[:len(due)/2]
+	}
+	q.parkAll(due, redriven)
+	q.saveLater()
+}
+
+// Failing returns, by share group, the number of unfinished jobs that have failed at least FailingAfter times. It covers
+// only the groups that keep retrying, and omits those without such jobs.
+func (m *Machine) Failing() map[string]int {
+	counts := map[string]int{}
+	for name, g := range m.groups {
+		if g.pendingOffsets == 0 {
+			continue
+		}
+		for _, q := range g.queues {
+			if n := q.failingCount(); n > 0 {
+				counts[name] += n
+			}
+		}
+	}
+	return counts
+}
+
+// failingCount returns the number of the partition's unfinished jobs that have failed at least FailingAfter times, or 0
+// unless the group keeps retrying.
+func (q *queue) failingCount() int {
+	n := q.parked.failing
+	for _, r := range q.inFlight {
+		if r.failures >= FailingAfter {
+			n += r.length()
+		}
+	}
+	if n == 0 || !q.group.settings().KeepRetrying {
+		return 0
+	}
+	return n
 }
 
 // hasRetryDue reports whether any of the partition's records that wait for a retry has reached the end of its delay. If
@@ -277,9 +366,13 @@ func (q *queue) hasRetryDue() bool {
 // are waiting for a delayed retry.
 func (m *Machine) FullOfDelays() (queues int) {
 	for _, g := range m.groups {
+		if g.pendingOffsets < maxDelayed {
+			continue
+		}
+		settings := g.settings()
 		for _, q := range g.queues {
-			waiting := q.parked.countByState[delayed]
-			partitionFull := waiting >= maxDelayed
+			waiting := int(q.parked.countByState[delayed])
+			partitionFull := waiting >= settings.delayedLimit()
 			groupFull := g.pendingOffsets >= maxPending
 			if waiting > 0 && (partitionFull || groupFull) {
 				queues++

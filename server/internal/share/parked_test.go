@@ -91,6 +91,119 @@ func TestDelayedJobsHaveTheirOwnBound(t *testing.T) {
 	require.Equal(t, "0-100#2", s.take("a", 1000))
 }
 
+// newRetryingStory returns a story with HTTP workers, whose group keeps retrying.
+func newRetryingStory(t *testing.T, end uint64) *story {
+	s := newStory(t, end)
+	s.receipts = true
+	s.settings.KeepRetrying = true
+	s.settings.Backoff = Backoff{First: time.Second, Max: time.Minute}
+	return s
+}
+
+func TestHTTPWorkersKeepRetrying(t *testing.T) {
+	s := newRetryingStory(t, 2)
+	s.take("a", 2)
+	for failures := 1; failures < 9; failures++ {
+		require.NoError(t, s.ack("a", Ack{0, 2, Release}))
+		s.wait(min(time.Second<<(failures-1), time.Minute) - time.Millisecond)
+		require.Empty(t, s.take("a", 2))
+		s.wait(time.Millisecond)
+		if failures == FailingAfter-1 {
+			require.Empty(t, s.Failing())
+			require.Equal(t, "0-1#5", s.take("a", 2), "it may be the job that crashes the worker")
+		}
+		s.take("a", 2)
+	}
+	s.load(nil)
+	require.Equal(t, map[string]int{"g": 2}, s.Failing())
+	require.NoError(t, s.ack("a", Ack{0, 1, Reject}, Ack{1, 2, Renew}))
+
+	// The lock expires, after more failures than the log can count.
+	s.queue("g", 1).inFlight[0].failures = maxFailures
+	s.wait(s.settings.LockDuration)
+	s.load(nil)
+	require.Equal(t, Unfinished{Delayed: 1, Failing: 1}, s.acquire("a", 1).Unfinished)
+	s.wait(time.Minute)
+
+	s.receipts = false
+	require.Equal(t, "1-2#32767", s.take("member", 1))
+	require.NoError(t, s.ack("member", Ack{1, 2, Release}))
+	require.Equal(t, []Failure{{0, 1, Rejected}, {1, 2, Exhausted}}, s.failures(), "Kafka's clients have a limit")
+}
+
+// The jobs below bad always fail. Each of the others fails once, and must then get its retry.
+func TestFailingJobsStopNoPartition(t *testing.T) {
+	for name, c := range map[string]struct {
+		bad     uint64
+		memory  int64
+		backoff time.Duration
+		limit   int
+	}{
+		"many":                      {bad: 12_000, memory: 1 << 30, backoff: time.Second, limit: 1000},
+		"more than fit into memory": {bad: 1000, memory: 200 * offsetMemory, backoff: time.Second, limit: 10},
+		"a slow worker":             {bad: 200, memory: 1 << 30, backoff: time.Millisecond, limit: 1},
+		"no backoff":                {bad: 200, memory: 1 << 30, limit: 10},
+	} {
+		const good = 100
+		s := newRetryingStory(t, c.bad+good)
+		s.settings.Backoff = Backoff{First: c.backoff, Max: 60 * c.backoff}
+		s.memory = c.memory
+		s.load(nil)
+		for accepted, fetches := 0, 0; accepted < good; fetches++ {
+			require.Less(t, fetches, 20_000, "%s: %+v", name, s.progress())
+			for _, d := range s.acquire("a", c.limit).Deliveries {
+				for _, r := range d.Locked {
+					firstGood := r.End
+					if r.Deliveries > 1 {
+						firstGood = min(max(r.First, c.bad), r.End)
+					}
+					require.NoError(t, s.ack("a", Ack{r.First, firstGood, Release}, Ack{firstGood, r.End, Accept}))
+					accepted += int(r.End - firstGood)
+				}
+			}
+			s.wait(time.Second)
+		}
+		s.load(nil)
+		require.EqualValues(t, c.bad, s.progress().Pending, name)
+		require.Empty(t, s.drops, name)
+	}
+}
+
+func TestFailingJobsMakeRoom(t *testing.T) {
+	s := newRetryingStory(t, 2*maxPending)
+	fill := func(partition uint32, n uint64) {
+		c, err := s.Start(s.now, "g", "o", []Position{{Partition: partition, PartitionCount: 1}})
+		require.NoError(t, err)
+		s.commit(c)
+		q := s.queue("g", partition)
+		q.deliveredUpTo = n
+		q.park(parkedSpan{end: n, state: delayed, failures: FailingAfter, due: s.uptime() + time.Minute})
+	}
+	fill(2, maxPending) // no worker reads this partition
+	require.Equal(t, 2*maxPending, s.acquire("a", 1).Unfinished.Delayed, "the queue is not finished")
+	s.wait(time.Minute)
+	require.Equal(t, "0-1#1", s.take("a", 1))
+	require.NoError(t, s.ack("a", Ack{0, 1, Accept}))
+
+	fill(1, maxRetrying)
+	s.wait(time.Minute)
+	require.Equal(t, "0-1#1", s.take("a", 1))
+	require.Equal(t, "90000-90001#1", s.take("a", 1))
+}
+
+func TestOnlyNewGroupsHaveSafeDefaults(t *testing.T) {
+	s := newStory(t, 1)
+	s.safeDefaults = true
+	for _, name := range []string{"g", "new"} {
+		c, err := s.Start(s.now, name, "o", []Position{{Partition: 2, PartitionCount: 1}})
+		require.NoError(t, err)
+		s.commit(c)
+	}
+	s.load(nil)
+	require.False(t, s.HasSafeDefaults("g"))
+	require.True(t, s.HasSafeDefaults("new"))
+}
+
 func TestReceiptsSurviveTheLeader(t *testing.T) {
 	s := newStory(t, 3)
 	s.receipts = true

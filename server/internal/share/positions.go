@@ -197,6 +197,8 @@ type Progress struct {
 	// Pending counts the offsets below Next that wait for a delivery or an acknowledgement. It includes Locked, the
 	// acquired offsets, and Delayed, which wait for a retry. Dead counts the offsets that wait for their dead letters.
 	Pending, Locked, Delayed, Dead int
+	// Failing counts the pending offsets that have failed at least FailingAfter times, in a group that keeps retrying.
+	Failing int
 	// Dropped counts the offsets that were given up on without a dead letter, and neither redriven nor forgotten since.
 	Dropped uint64
 }
@@ -226,6 +228,7 @@ func (q *queue) progress(logStart uint64) Progress {
 		Start:     max(q.deliveredUpTo, logStart),
 		Next:      max(q.deliveredUpTo, logStart),
 		Dead:      q.parked.unwrittenDeadLetters(),
+		Failing:   q.failingCount(),
 		Dropped:   q.droppedCount(),
 	}
 	for _, r := range q.inFlight {

@@ -21,12 +21,16 @@ type queue struct {
 	parked          parkedOffsets // the offsets that wait for a retry or a dead letter, or have failed
 	evictedFailures evictedCounts // counts the failed records that were removed from parked to save memory
 
-	expiredUpTo         uint64 // the log start offset when parked was last searched for deleted records
-	unreportedDrops     []Drop // records given up on without a dead letter since the last save
-	unsaved             bool   // the state has changed since it was last written to the log
-	saveScheduled       bool   // a later tick will write it
-	lastFetchGotRetries bool   // if so, the next fetch prefers new records
-	lastTurn            uint64 // group.turns after this partition's last turn; fetches begin with the lowest
+	expiredUpTo          uint64 // the log start offset when parked was last searched for deleted records
+	unreportedDrops      []Drop // records given up on without a dead letter since the last save
+	unsaved              bool   // the state has changed since it was last written to the log
+	saveScheduled        bool   // a later tick will write it
+	lastFetchGotRetries  bool   // if so, the next fetch prefers new records
+	lastFetchGotRedriven bool   // the same for redriven records
+	// nextRetry and nextRedriven are where the next search for such records begins. A search from the lowest offset
+	// would never get past the jobs that keep failing.
+	nextRetry, nextRedriven uint64
+	lastTurn                uint64 // group.turns after this partition's last turn; fetches begin with the lowest
 }
 
 // inFlightRun is a non-empty range of in-flight offsets, [first, end), that have the same lock and delivery count.
@@ -240,11 +244,11 @@ func (q *queue) holds(holder string, first, end uint64) bool {
 // failsForGood reports whether outcome o makes the group give up on the records: o rejects them, or releases them on
 // their last allowed delivery.
 func (r *inFlightRun) failsForGood(o Outcome, s *Settings) bool {
-	return o == Reject || (o == Release && r.onLastAttempt(s))
+	if o == Release && r.lock != nil {
+		return r.failures+1 >= s.LimitFor(r.lock.holder)
+	}
+	return o == Reject
 }
-
-// onLastAttempt reports whether the records reach the group's delivery limit if one more delivery fails.
-func (r *inFlightRun) onLastAttempt(s *Settings) bool { return r.failures+1 >= s.DeliveryLimit }
 
 // unlock makes locked offsets available again, without counting a delivery attempt.
 func (q *queue) unlock(r *inFlightRun) {
@@ -267,7 +271,10 @@ func (q *queue) endDelivery(r *inFlightRun, o Outcome, delay time.Duration, s *S
 	}
 	// The remaining outcome, Postpone, retries without counting a failed delivery.
 	if o == Release {
-		r.failures++
+		r.failures = min(r.failures+1, maxFailures)
+	}
+	if delay == 0 && s.KeepRetrying && r.failures >= FailingAfter {
+		delay = failingDelay
 	}
 	if delay == 0 {
 		r.retry = true

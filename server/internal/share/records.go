@@ -20,7 +20,8 @@ const (
 	KeyPrefix               = 'q'
 	queueKind, snapshotKind = 'p', 's'
 	// version is the format version, which is the first byte of the value of each share group record.
-	version = 2
+	// The delivery state of a group with safe defaults has safeVersion instead, with the same fields.
+	version, safeVersion = 2, 3
 	// A range of in-flight offsets is saved with one status number. Its lowest runFlagBits bits hold these flags, and
 	// the other bits hold the count of failed deliveries.
 	lockedFlag, retryFlag, runFlagBits = 1, 2, 2
@@ -91,6 +92,9 @@ func appendUvarints(b []byte, numbers ...uint64) []byte {
 // encode returns the value of the record that stores the partition's delivery state. See FORMAT.md.
 func (q *queue) encode() []byte {
 	b := append(make([]byte, 0, 32+len(q.group.quotaOwner)+3*len(q.inFlight)), version)
+	if q.group.safeDefaults {
+		b[0] = safeVersion
+	}
 	b = kbin.AppendString(b, q.group.quotaOwner)
 	b = appendUvarints(b, uint64(q.initialPartitionCount), q.deliveredUpTo)
 	b = appendUvarints(b, q.evictedFailures.deadLettered, q.evictedFailures.dropped)
@@ -212,7 +216,9 @@ func (m *Machine) load(key recordKey, value []byte) bool {
 		return true
 	}
 	b := decoder{Reader: kbin.Reader{Src: value}}
-	if b.Int8() != version {
+	savedVersion := b.Int8()
+	safeDefaults := savedVersion == safeVersion && key.kind == queueKind
+	if savedVersion != version && !safeDefaults {
 		return false
 	}
 	if key.kind == snapshotKind {
@@ -224,6 +230,7 @@ func (m *Machine) load(key recordKey, value []byte) bool {
 	if g == nil {
 		g = m.addGroup(key.group, owner)
 	}
+	g.safeDefaults = safeDefaults
 	q := g.queues[key.partition]
 	if q == nil {
 		q = g.addQueue(key.partition)

@@ -21,6 +21,7 @@ import (
 	"cmp"
 	"context"
 	"maps"
+	"math"
 	"slices"
 	"time"
 
@@ -42,8 +43,18 @@ const (
 	// MaxDelay is the longest delay before a record is delivered again.
 	MaxDelay = 7 * 24 * time.Hour
 
-	// maxDelayed is how many records of a partition may wait for a retry before it stops delivering new ones.
-	maxDelayed = 10_000
+	// NoLimit is the delivery limit that an HTTP worker is told if its group keeps retrying.
+	NoLimit = math.MaxInt32
+	// FailingAfter is the number of failed deliveries from which a job counts as failing, in a group that keeps retrying.
+	FailingAfter = 5
+	// maxFailures is where the count of failed deliveries stops, because Kafka's delivery count has 16 bits.
+	maxFailures = math.MaxInt16 - 1
+	// failingDelay is the delay of a failing job that would otherwise have none, and so come before all other jobs.
+	failingDelay = time.Second
+
+	// maxDelayed is how many records of a partition may wait for a retry before it stops delivering new ones, so that it
+	// leaves room for the group's other partitions. maxRetrying replaces it in a group that keeps retrying.
+	maxDelayed, maxRetrying = 10_000, 90_000
 	// maxPending limits a group's records that are in flight, or wait for a retry or a dead letter. At the limit, the
 	// group delivers no new records. It may have minPending such records even if the memory quota is exhausted.
 	minPending, maxPending = 8, 100_000
@@ -73,14 +84,52 @@ type Settings struct {
 	Renew        bool
 	// DeliveryLimit is the maximum number of delivery attempts for a record.
 	DeliveryLimit int
-	Backoff       Backoff
+	// KeepRetrying exempts the deliveries to HTTP workers from DeliveryLimit.
+	KeepRetrying bool
+	Backoff      Backoff
 	// MaxLocks is the number of in-flight records at which a partition stops delivering new ones.
 	MaxLocks int
 	// ReadCommitted hides the records of open and aborted transactions.
 	ReadCommitted bool
 	// Reset says where the group starts in a partition that it has never read.
-	Reset       Reset
-	DeadLetters DeadLetterSettings
+	// WorkersStartEarliest overrides it for HTTP workers.
+	Reset                Reset
+	WorkersStartEarliest bool
+	DeadLetters          DeadLetterSettings
+}
+
+// ResetFor returns where the group starts in a partition that h is the first to read. By default, Kafka's clients
+// start at the end, as they do in Kafka, but HTTP workers skip no job.
+func (s *Settings) ResetFor(h Holder) *Reset {
+	if h.IsHTTPWorker && s.WorkersStartEarliest {
+		return &Reset{Earliest: true}
+	}
+	return &s.Reset
+}
+
+// LimitFor returns the maximum number of delivery attempts for a record that h has locked.
+func (s *Settings) LimitFor(h Holder) int {
+	if h.IsHTTPWorker && s.KeepRetrying {
+		return NoLimit
+	}
+	return s.DeliveryLimit
+}
+
+// delayedLimit returns the number of delayed records at which a partition stops delivering new ones.
+func (s *Settings) delayedLimit() int {
+	if s.KeepRetrying {
+		return maxRetrying
+	}
+	return maxDelayed
+}
+
+// deliversAlone reports whether h gets a record by itself after the given number of failures, so that a record that
+// crashes the worker takes no others with it. That is its last attempt, or every fifth one if there is no limit.
+func (s *Settings) deliversAlone(h Holder, failures int) bool {
+	if s.LimitFor(h) == NoLimit {
+		return (failures+1)%FailingAfter == 0
+	}
+	return s.DeliveryLimit > 2 && failures+1 >= s.DeliveryLimit
 }
 
 // Backoff says how long an offset is delayed after a failed delivery.
@@ -98,7 +147,7 @@ func (b Backoff) after(r *inFlightRun) time.Duration {
 		return 0
 	}
 	delay := b.First
-	for i := 0; i < r.failures && delay < b.Max; i++ {
+	for i := 0; i < r.failures && 0 < delay && delay < b.Max; i++ {
 		delay = min(2*delay, b.Max)
 	}
 	return delay
@@ -135,6 +184,8 @@ type Config struct {
 	// Dropped reports records that a group has given up on without a dead letter, once that is committed. It must not
 	// block: see [statelog.Change.Responses].
 	Dropped func([]Drop)
+	// SafeDefaults reports whether the cluster's format level allows new groups to keep retrying.
+	SafeDefaults func() bool
 }
 
 // Machine holds the members and the delivery state of all share groups. It is not safe for concurrent use.
@@ -176,6 +227,8 @@ type group struct {
 	members    map[string]*member
 	queues     map[uint32]*queue // the delivery state, by partition number
 	turns      uint64            // counts the turns that its partitions have had in fetches
+	// safeDefaults is set if the group was created at a format level with safe defaults. Older groups keep their limit.
+	safeDefaults bool
 
 	pendingOffsets int // number of offsets that are in flight, or wait for a retry or a dead letter
 	failedRanges   int // number of offset ranges that have failed, or were queued again after failing
@@ -206,6 +259,7 @@ func (m *Machine) getOrCreateGroup(now time.Time, name, owner string) (*group, e
 	}
 	g := m.addGroup(name, owner)
 	g.usedAt = now
+	g.safeDefaults = m.config.SafeDefaults()
 	return g, nil
 }
 
@@ -427,6 +481,11 @@ func (m *Machine) queue(group string, partition uint32) *queue {
 
 // Has reports whether a share group with the given name exists.
 func (m *Machine) Has(name string) bool { return m.groups[name] != nil }
+
+// HasSafeDefaults reports whether the named share group exists, and was created at a format level with safe defaults.
+func (m *Machine) HasSafeDefaults(name string) bool {
+	return m.Has(name) && m.groups[name].safeDefaults
+}
 
 // Names returns the names of all share groups, in no order.
 func (m *Machine) Names() []string { return slices.Collect(maps.Keys(m.groups)) }

@@ -28,9 +28,10 @@ type story struct {
 	partition Partition
 	log       []batch.Record
 
-	receipts    bool          // of all holders
-	uncertainty time.Duration // of the clocks
-	drops       []Drop
+	receipts     bool          // of all holders
+	safeDefaults bool          // of new groups
+	uncertainty  time.Duration // of the clocks
+	drops        []Drop
 }
 
 func newStory(t testing.TB, end uint64) *story {
@@ -55,7 +56,8 @@ func (s *story) load(locks *Locks) {
 		Clocks: func(now time.Time) (earliest, latest int64) {
 			return now.Add(-s.uncertainty).UnixMilli(), now.Add(s.uncertainty).UnixMilli()
 		},
-		Dropped: func(drops []Drop) { s.drops = append(s.drops, drops...) },
+		Dropped:      func(drops []Drop) { s.drops = append(s.drops, drops...) },
+		SafeDefaults: func() bool { return s.safeDefaults },
 	})
 	for i := range s.log {
 		require.NoError(s.t, s.Apply(&s.log[i]))
@@ -112,6 +114,33 @@ func (s *story) progress() Progress {
 	p, exists := s.Progress("g", 1, s.partition.Start)
 	require.True(s.t, exists)
 	return p
+}
+
+// Partition 1 always has a few records. The others have a backlog, and each must get one of three fetches.
+func TestPartitionsTakeTurns(t *testing.T) {
+	s := newStory(t, 0)
+	c, err := s.Start(s.now, "g", "o", []Position{{Partition: 2}, {Partition: 3}})
+	require.NoError(t, err)
+	partitions := []Partition{{Number: 1}, {Number: 2, End: 1000}, {Number: 3, End: 1000}}
+	fetch := func(n int) []Delivery {
+		partitions[0].End += 3
+		return s.Acquire(s.now, "g", Holder{Name: "a"}, partitions, n, &c).Deliveries
+	}
+	counts := map[uint32]int{}
+	for range 50 {
+		for _, d := range fetch(10) {
+			counts[d.Partition] += Count(d.Locked)
+		}
+	}
+	require.InDelta(t, 150, counts[1], 20)
+	require.GreaterOrEqual(t, min(counts[2], counts[3]), 50/3*10)
+
+	// The first partition fills the response.
+	all := fetch(3000)
+	all[0].Found = all[0].Locked
+	all[0].ReadUpTo = all[0].Locked[0].End
+	s.Settle("g", Holder{Name: "a"}, all)
+	require.NotEqual(t, all[0].Partition, fetch(3000)[0].Partition)
 }
 
 func TestLocksEnd(t *testing.T) {

@@ -109,6 +109,7 @@ type state struct {
 	lags          []coordinator.Lag
 	deadLetters   []coordinator.GroupCount       // by share group: failed records that await their dead letter
 	dropped       []coordinator.GroupCount       // by share group: failed records that get no dead letter
+	failing       []coordinator.GroupCount       // by share group: records that keep failing
 	dropTotals    map[share.State]uint64         // all records dropped so far, by reason
 	groups        map[coordinator.GroupClass]int // the number of groups, by type and state
 }
@@ -376,6 +377,10 @@ var (
 		"Records that a share group has dropped, and that were neither redriven nor forgotten since; only for "+
 			"the 200 groups with the most, and not if it is 0.",
 		[]string{"group"}, nil)
+	failingJobs = prometheus.NewDesc("zue_queue_failing_records",
+		"Records that have failed at least 5 times, and that a share group retries without a limit; only for "+
+			"the 200 groups with the most, and not if it is 0.",
+		[]string{"group"}, nil)
 	dropTotal = prometheus.NewDesc("zue_queue_dropped_records_total",
 		"Records that share groups have given up without a dead letter while this node was the leader. The "+
 			"reason is rejected, exhausted or expired.",
@@ -416,6 +421,7 @@ func (s *Server) state() *state {
 	st.groups = s.options.Groups.CountGroups()
 	st.deadLetters = coordinator.LargestCounts(s.options.Groups.UnwrittenDeadLetters())
 	st.dropped = coordinator.LargestCounts(s.options.Groups.DroppedJobs())
+	st.failing = coordinator.LargestCounts(s.options.Groups.FailingJobs())
 	st.dropTotals = s.options.Groups.DropTotals()
 	st.memberMemory, st.offsetMemory = s.options.Groups.Memory()
 	return st
@@ -464,6 +470,9 @@ func (c stateCollector) Collect(out chan<- prometheus.Metric) {
 	}
 	for _, d := range s.dropped {
 		send(droppedJobs, prometheus.GaugeValue, float64(d.Records), d.Group)
+	}
+	for _, f := range s.failing {
+		send(failingJobs, prometheus.GaugeValue, float64(f.Records), f.Group)
 	}
 	for reason, n := range s.dropTotals {
 		send(dropTotal, prometheus.CounterValue, float64(n), reason.String())

@@ -26,7 +26,7 @@ type (
 		Topic string `json:"topic" pattern:"^[a-zA-Z0-9._-]{1,249}$" patternDescription:"up to 249 letters, digits, dots, _ and -" example:"default"`
 		Limit int    `json:"limit,omitempty" nullable:"true" minimum:"1" maximum:"1000" doc:"The maximum number of records to return. The default is 1."`
 		Wait  string `json:"wait,omitempty" nullable:"true" pattern:"^[0-9]{1,6}([.][0-9]{1,3})?(ms|s|m)?$" patternDescription:"a duration such as 30s or 500ms" doc:"How long to wait for the first record, such as 30s or 500ms. Capped at one minute."`
-		From  string `json:"from,omitempty" nullable:"true" enum:"start,end" doc:"Where the group begins if it has never read the topic. The default is its setting share.auto.offset.reset, which is the end unless it was changed."`
+		From  string `json:"from,omitempty" nullable:"true" enum:"start,end" doc:"Where the group begins if it has never read the topic. The default is the start, unless the group sets share.auto.offset.reset."`
 
 		Existing bool `json:"existing,omitempty" nullable:"true" doc:"Fail with 404 unless the group already reads the topic. Set it after the first response for this topic, so that a deleted group does not begin again."`
 	}
@@ -36,10 +36,11 @@ type (
 	received struct {
 		Deliveries    []delivery `json:"deliveries" nullable:"false"`
 		LockMillis    int64      `json:"lock_ms" doc:"How long the locks last."`
-		DeliveryLimit int        `json:"delivery_limit" doc:"The maximum number of delivery attempts for a record."`
+		DeliveryLimit int        `json:"delivery_limit" doc:"The maximum number of delivery attempts for a record. 2147483647 if the group has no limit."`
 		BackoffMillis int64      `json:"backoff_ms" doc:"The group's delay after a record's first failure."`
 		Locked        int        `json:"locked,omitempty" doc:"Only if deliveries is empty: the number of the topic's records that are locked by the group's workers."`
-		Delayed       int        `json:"delayed,omitempty" doc:"Only if deliveries is empty: the number of the topic's records that are waiting for a retry."`
+		Delayed       int        `json:"delayed,omitempty" doc:"Only if deliveries is empty: the number of the topic's records that are waiting for a retry, for the end of an open transaction, or for room in the group."`
+		Failing       int        `json:"failing,omitempty" doc:"Only if deliveries is empty and the group has no limit: how many of the delayed records have failed at least 5 times."`
 	}
 
 	// delivery is a record that a share group has locked for an HTTP worker, with the receipt that acknowledges it.
@@ -134,6 +135,9 @@ func receive(x *session, in *jobsOfGroup) (*struct{}, error) {
 		got.DeliveryLimit, got.Backoff.Milliseconds())
 	if len(got.Partitions) == 0 {
 		w.body = fmt.Appendf(w.body, `,"locked":%d,"delayed":%d`, got.Unfinished.Locked, got.Unfinished.Delayed)
+	}
+	if got.Unfinished.Failing > 0 {
+		w.body = fmt.Appendf(w.body, `,"failing":%d`, got.Unfinished.Failing)
 	}
 	w.body = append(w.body, "}\n"...)
 	return nil, nil

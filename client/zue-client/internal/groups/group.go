@@ -137,6 +137,10 @@ func (a *app) deleteGroupCommand() *cobra.Command {
 		Use:     "delete <group>",
 		Aliases: []string{"rm"},
 		Short:   "Delete a group that has no members, or its offsets for one topic",
+		Long: `delete deletes a group that has no members, or its offsets for one topic.
+
+"zue-client work" and HTTP workers do not count as members, so stop them first. A worker that creates a share group
+again begins at the start of the topic, and runs all jobs again.`,
 		Example: `  zue-client group delete billing
   zue-client group delete billing --topic orders`,
 		Args: cli.WantArgs("group"), ValidArgsFunction: cli.Positions(a.GroupNames()),

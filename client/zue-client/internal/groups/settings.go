@@ -29,15 +29,17 @@ These settings apply to members that use the consumer protocol (KIP-848):
 
 These settings apply to share groups:
 
-  share.auto.offset.reset                    where the group begins: latest (default), earliest, or by_duration:PT2H
+  share.auto.offset.reset                    where the group begins: latest, earliest, or by_duration:PT2H (default
+                                             earliest for work and HTTP workers, latest for Kafka's clients)
   share.record.lock.duration.ms              a record is delivered again after this time (default 30s)
   share.renew.acknowledge.enable             whether workers can renew their locks (default true)
-  share.delivery.count.limit                 the maximum number of delivery attempts for a record (default 5)
+  share.delivery.count.limit                 the maximum number of delivery attempts for a record (default 5;
+                                             without a dead-letter topic, work and HTTP workers have no limit)
   share.retry.backoff.ms                     the delay after a first failure, doubled by each further one (default 1s;
                                              Kafka's clients have no delay unless the group sets one)
   share.retry.backoff.max.ms                 the delay stops growing at this value (default 5m)
   share.partition.max.record.locks           the maximum number of in-flight records per partition (default 2000)
-  share.isolation.level                      read_uncommitted (default) or read_committed
+  share.isolation.level                      read_committed (default) or read_uncommitted
   share.heartbeat.interval.ms                the time between two heartbeats of a member (default 5s)
   share.session.timeout.ms                   a member is removed after this time without a heartbeat (default 45s)
   errors.deadletterqueue.topic.name          the topic for records that are rejected or reach the limit (default none)

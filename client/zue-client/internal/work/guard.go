@@ -21,9 +21,10 @@ const (
 // database is down, fails for all jobs, and must not use up their delivery attempts.
 // Its methods may be called concurrently.
 type failureGuard struct {
-	mu     sync.Mutex
-	worked bool // the command has accepted or rejected a job
-	streak failureStreak
+	mu            sync.Mutex
+	worked        bool // the command has accepted or rejected a job
+	streak        failureStreak
+	lastSuccessAt time.Time // when the command last accepted or rejected a job, or else when the worker started
 	// spared holds the jobs whose first failure did not count towards their delivery limit. They come back with a
 	// delivery count of 1, and must not be mistaken for new jobs.
 	spared map[string]bool
@@ -46,7 +47,15 @@ func (g *failureGuard) succeed() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.worked = true
+	g.lastSuccessAt = time.Now()
 	g.streak = failureStreak{}
+}
+
+// sinceSuccess returns for how long the command has neither accepted nor rejected a job.
+func (g *failureGuard) sinceSuccess() time.Duration {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return time.Since(g.lastSuccessAt)
 }
 
 // fail records that the worker's command has failed for j, and returns the current streak of consecutive failures. The
@@ -98,14 +107,20 @@ func (s failureStreak) blamesCommand() bool { return s.neverWorked || s.newJobs 
 // outlasts reports whether the command seems to be broken, and has failed at least longStreak times in a row over a
 // period of at least d.
 func (s failureStreak) outlasts(d time.Duration) bool {
-	return s.blamesCommand() && s.failures >= longStreak && s.latestAt.Sub(s.firstAt) >= d
+	return s.blamesCommand() && s.lasts(d)
+}
+
+// lasts reports whether the command has failed at least longStreak times in a row over a period of at least d.
+func (s failureStreak) lasts(d time.Duration) bool {
+	return s.failures >= longStreak && s.latestAt.Sub(s.firstAt) >= d
 }
 
 // spares reports whether the failure of j should not count towards its delivery limit, because the command seems to be
 // broken. The first few failures of a streak do count, except on a job's last attempt, so that a command that fails
-// only occasionally sees the usual delivery counts.
+// only occasionally sees the usual delivery counts. Without a limit, all failures count, so that the server can report
+// the jobs that keep failing.
 func (s failureStreak) spares(j *job) bool {
-	return s.blamesCommand() && (j.lastAttempt || s.failures > longStreak)
+	return !j.unlimited && s.blamesCommand() && (j.lastAttempt || s.failures > longStreak)
 }
 
 // delay returns how long to postpone a job while the command seems to be broken. The delay grows with the duration of

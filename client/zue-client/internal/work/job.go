@@ -40,6 +40,7 @@ type job struct {
 	receipt      string        // the token that identifies this delivery in an acknowledgement
 	deliveries   int           // the delivery count, starting at 1
 	lastAttempt  bool          // the group gives up on the record if this delivery fails
+	unlimited    bool          // the group has no delivery limit
 	lockDuration time.Duration // how long the record stays locked without a renewal
 	backoff      time.Duration // the group's delay after a first failure
 }
@@ -123,16 +124,19 @@ func (w *queueWorker) handleFailure(ctx context.Context, j *job, cause error) er
 		w.app.Warn("%v: %v while work stops: this delivery does not count", j, cause)
 		return w.postpone(ctx, j, 0)
 	}
-	// The streak of consecutive failures shows whether the command is broken. With --count-all-failures, it stays
-	// empty.
-	var streak failureStreak
-	if !w.countAll {
-		streak = w.guard.fail(time.Now(), j)
+	// The streak of consecutive failures shows whether the command is broken.
+	streak := w.guard.fail(time.Now(), j)
+	keepsFailing := j.unlimited && j.deliveries > longStreak && streak.lasts(w.giveUpAfter)
+	if w.countAll {
+		streak = failureStreak{}
 	}
 	switch {
 	case streak.neverWorked && errors.As(cause, new(permanentError)):
 		// The command has never handled a job, and waiting will not help, as with a missing program.
 		return w.abandon(ctx, j, fmt.Errorf("%v: %v; the jobs remain in the queue: fix the command", j, cause))
+	case w.untilEmpty && j.unlimited && (keepsFailing || streak.outlasts(w.giveUpAfter)):
+		return w.abandon(ctx, j, fmt.Errorf("the command keeps failing, last with %v; the jobs remain in the queue: %s",
+			cause, adviceWithoutLimit))
 	case w.untilEmpty && streak.outlasts(w.giveUpAfter):
 		remain := "the jobs remain in the queue"
 		if !streak.neverWorked { // the first failures of the streak have counted

@@ -24,6 +24,10 @@ const (
 	maxParallel = 1000
 	// receiveWait is how long a long poll waits for records. It can delay the shutdown after a signal by as much.
 	receiveWait = time.Second
+	// noDeliveryLimit is the delivery limit that the server reports for a group that has none.
+	noDeliveryLimit = math.MaxInt32
+	// adviceWithoutLimit says what to do about jobs that keep failing in such a group.
+	adviceWithoutLimit = "fix the command, or make it reject bad jobs with exit code 65"
 )
 
 // workOptions are the arguments and flags of "zue-client work", which runs a command for each record of a share group.
@@ -44,19 +48,20 @@ func (a *app) workCommand() *cobra.Command {
 		Use:   "work <topic> --group <group> -- <command> [<argument>...]",
 		Short: "Run a command for each record of a work queue",
 		Long: `work receives the records of <topic> through a share group, and runs <command> once for each. Any number of
-workers can use the same group. A new group begins at the END of the topic. To process the existing records too, add
---from start the first time you use the group.
+workers can use the same group. A new group begins at the start of the topic, unless you add --from end.
 
 The command gets the record's value on standard input. Its environment has ZUE_TOPIC, ZUE_PARTITION, ZUE_OFFSET,
 ZUE_DELIVERY_COUNT and, if the record has a key, ZUE_KEY. Its exit code decides what happens to the record:
 
   0          accept: the record is done
   65         reject: the record is not delivered again, and goes to the group's dead-letter topic if there is one
-  any other  release: the record is delivered again after the group's backoff, up to the delivery limit
+  any other  release: the record is delivered again after the group's backoff
 
+A record is retried until it is accepted or rejected, unless the group has a dead-letter topic or sets a delivery limit.
 work assumes that a failing command is broken if it has never accepted or rejected a record, or has failed for five new
-records in a row. It then keeps trying without using up any record's last attempt. With --until-empty, it stops with an
-error after --give-up-after. "zue-client group failed" lists the records on which the group has given up.
+records in a row. It then slows down, and uses up no record's last attempt. With --until-empty, work stops with an error
+if the command is broken, or if only records that keep failing are left, and nothing succeeds for --give-up-after.
+"zue-client group failed" lists the records on which the group has given up.
 
 work renews the record's lock while the command runs, even across a change of leader. If the lock is lost, the command
 can run again for the same record, but --output appends the result only once. Empty output is not appended.
@@ -67,9 +72,9 @@ leaves them running.
 
 work uses the HTTP API and contacts only the nodes in --nodes, so list several for failover. For the settings of the
 group, see "zue-client group alter --help".`,
-		Example: `  zue-client work images --group resize --from start -- ./resize.sh
+		Example: `  zue-client work images --group resize -- ./resize.sh
   zue-client work images --group resize --parallel 8 --output thumbnails -- convert - -resize 64x64 -
-  zue-client work mails --group send --from start --until-empty -- sendmail -t`,
+  zue-client work mails --group send --until-empty -- sendmail -t`,
 		Args:              func(cmd *cobra.Command, args []string) error { return o.parseArgs(cmd, args) },
 		ValidArgsFunction: cli.Positions(a.TopicNames()),
 		RunE: a.OnServer(func(cmd *cobra.Command, s cli.Server, _ []string) error {
@@ -79,7 +84,7 @@ group, see "zue-client group alter --help".`,
 	flags := cmd.Flags()
 	flags.StringVarP(&o.group, "group", "g", "", "`name` of the share group; work creates it if necessary")
 	flags.StringVar(&o.from, "from", "",
-		"`position` for a group that has never read the topic: start or end (default end, or share.auto.offset.reset)")
+		"`position` for a group that has never read the topic: start or end (default start, or share.auto.offset.reset)")
 	flags.IntVar(&o.parallel, "parallel", 1, "run this `number` of commands at a time")
 	flags.StringVar(&o.output, "output", "",
 		"append the standard output of each successful command to this `topic`, with the record's key")
@@ -88,7 +93,7 @@ group, see "zue-client group alter --help".`,
 	flags.BoolVar(&o.untilEmpty, "until-empty", false,
 		"exit when all commands have finished and the group has no record left to deliver or retry")
 	flags.Var(cli.DurationFlag(&o.giveUpAfter), "give-up-after",
-		"with --until-empty: exit with an error if the command keeps failing on every record for this `duration`")
+		"with --until-empty: exit with an error if records keep failing, and none succeeds, for this `duration`")
 	flags.BoolVar(&o.countAll, "count-all-failures", false,
 		"count every failure towards the delivery limit, even if the command fails for all records")
 	cli.CompleteFlag(cmd, "group", a.GroupNames())
@@ -132,6 +137,7 @@ type queueWorker struct {
 	lostResponseAt time.Time // of the last receive that may have locked records without returning them
 	expectsMore    bool      // the last response had no records, but the group will deliver some later
 	locked         int       // records that had a lock at the last response
+	failing        int       // delayed records that kept failing at the last response
 }
 
 // work implements "zue-client work", which runs a command for each record of a share group.
@@ -141,6 +147,7 @@ func (a *app) work(ctx context.Context, s cli.Server, o workOptions) error {
 	}
 	w := &queueWorker{workOptions: o, app: a, api: a.newHTTPClient(s)}
 	defer w.api.close()
+	w.guard.lastSuccessAt = time.Now()
 	if o.output != "" {
 		if err := w.checkOutput(ctx); err != nil { // otherwise each restart of the worker would run a job in vain
 			return err
@@ -167,7 +174,7 @@ func (w *queueWorker) runJobs(ctx context.Context) (err error) {
 			continue
 		}
 		// Slow down while the command fails for every job.
-		if w.guard.throttles() && cli.Pause(receiveCtx, throttlePause) != nil {
+		if !w.countAll && w.guard.throttles() && cli.Pause(receiveCtx, throttlePause) != nil {
 			break
 		}
 		var jobs []job
@@ -187,6 +194,7 @@ func (w *queueWorker) runJobs(ctx context.Context) (err error) {
 			// The queue is empty, and --until-empty is set.
 			if running == 0 {
 				w.warnOfLocks()
+				err = cmp.Or(err, w.failingJobsError())
 				break
 			}
 			awaitJob() // if this job fails, its record returns to the queue
@@ -218,22 +226,32 @@ func (w *queueWorker) warnOfLocks() {
 	}
 }
 
+// failingJobsError returns an error if the queue has nothing to deliver now, but has jobs that keep failing.
+func (w *queueWorker) failingJobsError() error {
+	if w.failing == 0 {
+		return nil
+	}
+	return fmt.Errorf("%s %s failing; the jobs remain in the queue: %s",
+		units.Count(w.failing, "job"), units.Verb(w.failing, "keeps", "keep"), adviceWithoutLimit)
+}
+
 // waitsIfEmpty reports whether the worker should wait for records if none is available. With --until-empty, it waits
 // only if the group will deliver more later, such as delayed retries.
 func (w *queueWorker) waitsIfEmpty() bool { return !w.untilEmpty || w.expectsMore }
 
 // receiveResponse is the JSON response to POST /v1/queues/{group}/receive. If it has no deliveries, Locked and Delayed
-// count the records that workers hold, and those that wait for a retry.
+// count the records that workers hold, and those that wait for a retry or an open transaction. Failing counts the
+// delayed records that keep failing, in a group without a delivery limit.
 type receiveResponse struct {
 	Deliveries []struct {
 		Receipt string
 		Count   int `json:"delivery_count"`
 		Record  json.RawMessage
 	}
-	LockMillis      int64 `json:"lock_ms"`
-	BackoffMillis   int64 `json:"backoff_ms"`
-	DeliveryLimit   int   `json:"delivery_limit"`
-	Locked, Delayed int
+	LockMillis               int64 `json:"lock_ms"`
+	BackoffMillis            int64 `json:"backoff_ms"`
+	DeliveryLimit            int   `json:"delivery_limit"`
+	Locked, Delayed, Failing int
 }
 
 // receive acquires up to limit records from the share group as jobs. It stops retrying when ctx is canceled.
@@ -276,11 +294,14 @@ func (w *queueWorker) noteQueueState(response *receiveResponse) {
 	}
 	w.groupExists = true
 	w.locked = response.Locked
+	w.failing = response.Failing
 	lockDuration := time.Duration(response.LockMillis) * time.Millisecond
 	// If a response was lost, records may be locked for this worker without its knowledge, and will come back when the
 	// locks expire. Allow --timeout more for that, because the election of a new leader restarts the locks.
 	mayOwnLocks := response.Locked > 0 && time.Since(w.lostResponseAt) < lockDuration+w.app.Timeout
-	w.expectsMore = response.Delayed > 0 || mayOwnLocks
+	// Jobs that keep failing are retried forever, so waiting for them must end.
+	awaitsFailing := response.Failing > 0 && w.guard.sinceSuccess() < w.giveUpAfter
+	w.expectsMore = response.Delayed > response.Failing || awaitsFailing || mayOwnLocks
 }
 
 // jobs returns a job for each record that the share group has delivered from topic.
@@ -290,6 +311,7 @@ func (r *receiveResponse) jobs(topic string) (jobs []job, err error) {
 			receipt:      d.Receipt,
 			deliveries:   d.Count,
 			lastAttempt:  d.Count >= r.DeliveryLimit,
+			unlimited:    r.DeliveryLimit == noDeliveryLimit,
 			lockDuration: time.Duration(r.LockMillis) * time.Millisecond,
 			backoff:      time.Duration(r.BackoffMillis) * time.Millisecond,
 		}

@@ -1,0 +1,143 @@
+package server
+
+import (
+	"fmt"
+	"net"
+	"net/http"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/zue-log/zue/storage"
+)
+
+// shareMember is a Kafka share consumer with a session on a connection of its own.
+type shareMember struct {
+	t     *testing.T
+	conn  net.Conn
+	group string
+	topic kmsg.ShareFetchRequestTopic
+	epoch int32
+}
+
+func newShareMember(t *testing.T, addr, group, topic string) *shareMember {
+	topics, err := kadm.NewClient(kafkaClient(t, addr)).ListTopics(t.Context(), topic)
+	require.NoError(t, err)
+	m := &shareMember{t: t, conn: dial(t, addr), group: group}
+	m.topic.TopicID = topics[topic].ID
+	for i := range int32(len(topics[topic].Partitions)) {
+		m.topic.Partitions = append(m.topic.Partitions, kmsg.ShareFetchRequestTopicPartition{Partition: i})
+	}
+	return m
+}
+
+// pollAndCommit fetches up to 100 records, accepts them in a second request, and adds their number to counts.
+func (m *shareMember) pollAndCommit(counts map[int]int) {
+	fetched := askKafka[*kmsg.ShareFetchResponse](m.t, m.conn, &kmsg.ShareFetchRequest{
+		GroupID: &m.group, MemberID: new("m"), ShareSessionEpoch: m.epoch, MaxBytes: 1 << 20, MaxRecords: 100,
+		Topics: []kmsg.ShareFetchRequestTopic{m.topic},
+	})
+	require.Zero(m.t, fetched.ErrorCode)
+	accepted := kmsg.ShareAcknowledgeRequestTopic{TopicID: m.topic.TopicID}
+	for _, topic := range fetched.Topics {
+		for _, p := range topic.Partitions {
+			acks := kmsg.ShareAcknowledgeRequestTopicPartition{Partition: p.Partition}
+			for _, r := range p.AcquiredRecords {
+				counts[int(p.Partition)] += int(r.LastOffset - r.FirstOffset + 1)
+				acks.AcknowledgementBatches = append(acks.AcknowledgementBatches,
+					kmsg.ShareAcknowledgeRequestTopicPartitionAcknowledgementBatch{
+						FirstOffset: r.FirstOffset, LastOffset: r.LastOffset, AcknowledgeTypes: []int8{1},
+					})
+			}
+			accepted.Partitions = append(accepted.Partitions, acks)
+		}
+	}
+	require.Zero(m.t, askKafka[*kmsg.ShareAcknowledgeResponse](m.t, m.conn, &kmsg.ShareAcknowledgeRequest{
+		GroupID: &m.group, MemberID: new("m"), ShareSessionEpoch: m.epoch + 1,
+		Topics: []kmsg.ShareAcknowledgeRequestTopic{accepted},
+	}).ErrorCode)
+	m.epoch += 2
+}
+
+// Only the first two partitions of each topic have records.
+func TestEveryPartitionOfAQueueGetsItsShare(t *testing.T) {
+	t.Parallel()
+	n := startCluster(t, 1).nodes[0]
+	a := newAPI(t, n.addr)
+	require.NoError(t, configureGroup(t, kafkaClient(t, n.addr), longLocks, "share.auto.offset.reset=earliest"))
+	for _, c := range []struct{ partitions, workers int }{{2, 1}, {30, 3}} {
+		topic := fmt.Sprint("jobs", c.partitions)
+		for _, partition := range n.dial().create(topic, uint32(c.partitions))[:2] {
+			n.appendBatch(partition, compressedJobs(t, 5000, 1))
+		}
+		var members []*shareMember
+		for range c.workers {
+			members = append(members, newShareMember(t, n.addr, "g", topic))
+		}
+		overKafka, overHTTP := map[int]int{}, map[int]int{}
+		for i := range 6 {
+			members[i%len(members)].pollAndCommit(overKafka)
+		}
+		for range 10 {
+			overHTTP[int(a.receive(topic, 1, "0s")[0].Record.Partition)]++
+		}
+		require.Equal(t, map[int]int{0: 300, 1: 300}, overKafka, topic)
+		require.Equal(t, map[int]int{0: 5, 1: 5}, overHTTP, topic)
+	}
+}
+
+func TestAbortedJobsNeverRun(t *testing.T) {
+	t.Parallel()
+	addr, _, _ := start(t, storage.Options{})
+	a, k := newAPI(t, addr), kafkaClient(t, addr, kgo.TransactionalID("t"), kgo.DefaultProduceTopic("default"))
+	require.NoError(t, k.BeginTransaction())
+	require.NoError(t, k.ProduceSync(t.Context(), kgo.StringRecord("aborted")).FirstErr())
+	a.put("default", 0, "behind the transaction")
+	waiting := a.want(http.StatusOK, "POST /v1/queues/g/receive", `{"topic":"default","from":"start"}`)
+	require.Contains(t, waiting, `"deliveries":[]`)
+	require.Contains(t, waiting, `"delayed":2`, "a worker must not take the queue for finished")
+	require.NoError(t, k.EndTransaction(t.Context(), kgo.TryAbort))
+	require.Equal(t, []string{"behind the transaction#1"}, shown(a.receive("default", 9, "60s")))
+}
+
+func TestWhereAQueueBegins(t *testing.T) {
+	t.Parallel()
+	addr, _, _ := start(t, storage.Options{})
+	a, k := newAPI(t, addr), kafkaClient(t, addr)
+	createTopics(t, k, nil, "a", "b", "c")
+	for _, topic := range []string{"a", "b", "c"} {
+		a.put(topic, 0, topic)
+	}
+	require.Equal(t, []string{"a#1"}, shown(a.jobsOf("new", `{"topic":"a"}`)))
+	require.Empty(t, a.jobsOf("other", `{"topic":"a","from":"end"}`))
+
+	counts := map[int]int{}
+	newShareMember(t, addr, "members", "a").pollAndCommit(counts)
+	require.Empty(t, counts, "Kafka's clients begin at the end")
+	require.Empty(t, a.jobsOf("members", `{"topic":"a"}`), "the group has a position")
+	require.Equal(t, []string{"b#1"}, shown(a.jobsOf("members", `{"topic":"b"}`)), "a further topic")
+
+	require.NoError(t, configureGroup(t, k, longLocks))
+	require.Equal(t, []string{"b#1"}, shown(a.jobsOf("g", `{"topic":"b"}`)), "the group had only settings")
+	require.NoError(t, configureGroup(t, k, "share.auto.offset.reset=latest"))
+	require.Empty(t, a.jobsOf("g", `{"topic":"c"}`))
+}
+
+func TestDeadLetterLeavesOutACopyThatDoesNotFit(t *testing.T) {
+	t.Parallel()
+	n := startCluster(t, 1).nodes[0]
+	a, k := newAPI(t, n.addr), kafkaClient(t, n.addr, kgo.ProducerBatchCompression(kgo.GzipCompression()))
+	createTopics(t, k, map[string]*string{"max.message.bytes": new("10000")}, "jobs", "dead")
+	require.NoError(t, configureGroup(t, k,
+		"errors.deadletterqueue.topic.name=dead", "errors.deadletterqueue.copy.record.enable=true"))
+	require.NoError(t, k.ProduceSync(t.Context(), &kgo.Record{Topic: "jobs", Value: make([]byte, 100_000)}).FirstErr())
+	a.put("jobs", 0, "small")
+	a.settle(http.StatusOK, "reject", "", a.receive("jobs", 2, "0s")...)
+	require.Empty(t, n.current.groups.UnwrittenDeadLetters())
+	deadLetters := a.want(http.StatusOK, "GET /v1/topics/dead/records", "")
+	require.Equal(t, []string{"", "small"}, decoded[apiPage](t, deadLetters).values())
+	require.Regexp(t, `(?s)errors.offset".{0,9}"0".*errors.offset".{0,9}"1"`, deadLetters)
+}
