@@ -113,7 +113,13 @@ func (m *Member) checkAccess(ctx context.Context, clusterID uint64) error {
 			return cmp.Or(err, errEmptyBucket)
 		}
 	}
-	return repository.CheckAccess(ctx, o.Bucket)
+	if err := repository.CheckAccess(ctx, o.Bucket); err != nil {
+		return err
+	}
+	// The status must not look at the bucket itself, because a file server can hang.
+	dir, isDir := o.Bucket.(bucket.Dir)
+	m.bucketOnLogDisk.Store(isDir && vfs.SameDevice(dir.Path, m.opts.Dir))
+	return nil
 }
 
 // checkOutsideDataDir returns an error if b is a directory inside the data directory. A node is usually repaired by
@@ -123,22 +129,12 @@ func checkOutsideDataDir(dataDir string, b bucket.Bucket) error {
 	if !isDir {
 		return nil
 	}
-	relative, err := filepath.Rel(resolvePath(dataDir), resolvePath(dir.Path))
+	relative, err := filepath.Rel(vfs.Resolve(dataDir), vfs.Resolve(dir.Path))
 	if err == nil && filepath.IsLocal(relative) {
 		return fmt.Errorf("cannot use the bucket %s: it is inside the data directory %s, "+
 			"so both would be lost together; choose another disk", b, dataDir)
 	}
 	return nil
-}
-
-// resolvePath returns an absolute path without symbolic links. The last parts of the path need not exist.
-func resolvePath(path string) string {
-	path, _ = filepath.Abs(path) // without a working directory, opening the log fails
-	resolved, err := filepath.EvalSymlinks(path)
-	if parent := filepath.Dir(path); err != nil && parent != path {
-		return filepath.Join(resolvePath(parent), filepath.Base(path))
-	}
-	return resolved
 }
 
 // recheckBucket retries the access check of a backup bucket that failed at startup, until it passes or the server
@@ -221,6 +217,7 @@ func (in *instance) describeBucket(st *api.Status) {
 	}
 	st.Erasure.BackupRetainsFiles = st.Erasure.BackupRetainsFiles || uploads.HoldsRemoved
 	st.Bucket = backupStatus(&o, &uploads)
+	st.Bucket.OnLogDisk = in.member.bucketOnLogDisk.Load()
 	downloads := in.node.Downloads()
 	st.Bucket.Tier = api.TierStatus{
 		ReadBytes:     downloads.Bytes,

@@ -125,17 +125,18 @@ func TestClonedServer(t *testing.T) {
 	original.awaitTiered(200)
 
 	clone.startOn(listener)
-	clone.appendTiered()
 	clone.stop()
 	clone.start()
 	for _, n := range c.nodes {
 		n.awaitLogged("two servers use this prefix")
 		require.True(t, n.Status().Bucket.Refused)
 		require.Contains(t, n.Status().Bucket.Problem, "zue-client cluster claim-bucket")
-		n.requireReadable(0, 200)
 	}
+	original.requireReadable(0, 200)
+	require.ErrorContains(t, clone.Ready(), "serves only its admin key")
 
-	require.ErrorContains(t, clone.adminClient().ClaimBucket(t.Context(), true), "restart it with a new prefix")
+	admin := connect(t, clone.addr, withKey(t, clone.dir, nil))
+	require.ErrorContains(t, admin.ClaimBucket(t.Context(), true), "restart it with a new prefix")
 	clone.stop()
 	require.NoError(t, original.adminClient().ClaimBucket(t.Context(), false))
 	original.appendTiered()

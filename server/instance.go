@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"net"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -90,6 +89,7 @@ func (m *Member) startInstance(log *storage.Log) (*instance, error) {
 		return nil, errors.Join(err, log.Close())
 	}
 	m.saveBucketLocation()
+	m.saveTLSMode()
 	in := &instance{member: m, log: log, hasUsers: make(chan struct{}), promoting: make(chan promotion, 1)}
 	if err := in.startNode(); err != nil {
 		return nil, errors.Join(err, log.Close())
@@ -109,7 +109,7 @@ func (m *Member) openLog() (*storage.Log, error) {
 	// These files in the directory are not part of the log.
 	o.OtherFiles = []string{AdminKeyFile, AuthRequiredFile, BucketFile, rebuild.OldDir, rebuild.LostAndFound}
 	o.OtherFiles = append(o.OtherFiles, bootstrapFiles...)
-	o.OtherFiles = append(o.OtherFiles, oidc.KeysFile)
+	o.OtherFiles = append(o.OtherFiles, oidc.KeysFile, tlsRequiredFile)
 	o.Events.Synced = func(e storage.SyncEvent) {
 		m.metrics.Synced(e.Duration)
 		if synced := m.opts.Storage.Events.Synced; synced != nil {
@@ -132,7 +132,7 @@ func (m *Member) openLog() (*storage.Log, error) {
 }
 
 // startNode sets up the connections to the other nodes, and starts replication. On a single server, it waits until the
-// node has become the leader.
+// node has become the leader, and has looked at its bucket.
 func (in *instance) startNode() error {
 	m, o := in.member, &in.member.opts
 	identity, err := core.ReadIdentity(in.log.State().Data)
@@ -164,6 +164,8 @@ func (in *instance) startNode() error {
 	if !identity.Member && in.cluster.Alone() {
 		// This server has just formed a new cluster. Load the cluster id before any connection is accepted.
 		in.cluster.Refresh()
+	} else if in.cluster.Alone() {
+		in.awaitBucketVerdict()
 	}
 	return nil
 }
@@ -427,6 +429,9 @@ func (in *instance) describe(st *api.Status) {
 		st.DroppedJobs += n
 	}
 	st.QueuesFullOfDelays = in.groups.FullOfDelays()
+	if err := in.users.CheckNotRolledBack(); err != nil {
+		st.Warnings = append(st.Warnings, err.Error())
+	}
 	in.describeBucket(st)
 	in.describeStandby(st)
 	if in.sso != nil {
@@ -471,10 +476,7 @@ func (in *instance) transactionsStatus() api.TransactionsStatus {
 
 // unprotected reports whether other machines can use the server without authentication.
 func (in *instance) unprotected() bool {
-	return in.users.Open() && slices.ContainsFunc(in.member.opts.listeners(), func(l Listener) bool {
-		address, ok := l.Addr().(*net.TCPAddr)
-		return !ok || !address.IP.IsLoopback()
-	})
+	return in.users.Open() && in.member.opts.listensBeyondLoopback()
 }
 
 // runHousekeeping repeats until the server stops. It reloads certificates, secrets and users, warns if the
@@ -484,9 +486,11 @@ func (in *instance) runHousekeeping() {
 	limits := in.broker.Limits
 	// An Episode logs a problem when it begins, once a minute while it lasts, and when it ends.
 	space := broker.Episode{Began: "the disk is almost full", Ended: "the disk has free space again"}
+	rollback := broker.Episode{Began: "the server refuses its clients", Ended: "the server serves its clients again"}
 	warned := false
 	for {
 		space.Log(m.logger, in.spaceProblem())
+		rollback.Log(m.logger, textOf(in.users.CheckNotRolledBack()))
 		_, _ = in.users.Table(limits.Stopping, 5*reloadInterval) // reloads the users; requests report any error
 		if m.keys.Reload(m.logger) {
 			// A CA or a secret is no longer trusted, so the other nodes must authenticate again.

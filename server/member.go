@@ -40,13 +40,14 @@ type Member struct {
 	stopping chan context.Context // gets the context of Stop
 	aborting chan func()          // gets the function of Abort
 	// inSyncChanges counts how often a replica got in sync or fell out of sync.
-	inSyncChanges  atomic.Uint64
-	metrics        *web.Metrics
-	keys           *auth.Keyring
-	bucketProblem  atomic.Pointer[string] // why the check of the bucket has failed; nil: it has passed since
-	lastLeader     core.PeerID            // used only by the node
-	done           chan struct{}
-	closeListeners func() error // closes the listeners once, and returns the result to each caller
+	inSyncChanges   atomic.Uint64
+	metrics         *web.Metrics
+	keys            *auth.Keyring
+	bucketProblem   atomic.Pointer[string] // why the check of the bucket has failed; nil: it has passed since
+	bucketOnLogDisk atomic.Bool            // the bucket is a directory on the file system of the log
+	lastLeader      core.PeerID            // used only by the node
+	done            chan struct{}
+	closeListeners  func() error // closes the listeners once, and returns the result to each caller
 
 	mu         sync.Mutex
 	current    *instance // the latest one, which may have ended
@@ -130,7 +131,10 @@ func newMember(o MemberOptions) (*Member, error) {
 // start checks the data directory and the bucket, opens the log, and starts serving. If the log is damaged and other
 // nodes have a copy, it moves the log aside and starts with an empty one.
 func (m *Member) start() (*instance, error) {
-	// First finish any replacement of the log that a crash has interrupted.
+	if err := m.opts.checkVolume(); err != nil {
+		return nil, err
+	}
+	// Finish any replacement of the log that a crash has interrupted.
 	if _, err := rebuild.Resume(vfs.OS{}, m.opts.Dir); err != nil {
 		return nil, fmt.Errorf("prepare the data directory: %w", err)
 	}
@@ -139,6 +143,9 @@ func (m *Member) start() (*instance, error) {
 	}
 	// Refuse to start if an earlier run has found that this log conflicts with the history of its cluster.
 	if err := cluster.CheckSuperseded(m.opts.Dir); err != nil {
+		return nil, err
+	}
+	if err := m.opts.checkProtections(); err != nil {
 		return nil, err
 	}
 	if err := m.checkBucket(); err != nil {

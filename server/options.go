@@ -96,7 +96,8 @@ type HTTPOptions struct {
 
 // MemberOptions configure a [Member].
 type MemberOptions struct {
-	// Dir is the data directory. It is created if it does not exist.
+	// Dir is the data directory. It is created if it does not exist. So are its parents, except by a single server that
+	// listens beyond loopback. It must not be on an unmounted entry of /etc/fstab.
 	Dir string
 	// Conf is the configuration of the cluster, and Self the number of this node in it. If Conf has no nodes, the data
 	// directory determines the number and the cluster. A new directory makes the member a single server, to which other
@@ -116,6 +117,9 @@ type MemberOptions struct {
 	SecretFile string
 	// TLS configures the encryption of all connections.
 	TLS TLSOptions
+	// NoTLS says that the member is meant to run without TLS. Otherwise, a member that required TLS at its last start
+	// does not start without a certificate.
+	NoTLS bool
 	// Listener accepts the connections of clients and of other nodes, at the address that Conf has for this node. It is
 	// closed when the member has stopped or could not start.
 	Listener Listener

@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/zue-log/zue/internal/pki"
+	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/rebuild"
 	zueserver "github.com/zue-log/zue/server"
 	"github.com/zue-log/zue/storage"
@@ -21,6 +22,7 @@ import (
 	"github.com/zue-log/zue/storage/repository"
 	"github.com/zue-log/zue/tests/harness/member"
 	"github.com/zue-log/zue/tests/harness/tiered"
+	"github.com/zue-log/zue/tests/wiretest"
 )
 
 // openBackup reads an archive, or a backup in a directory.
@@ -82,6 +84,39 @@ func TestBackupCommand(t *testing.T) {
 	require.Equal(t, exitFailed,
 		run(t.Context(), []string{"backup", "--nodes", "127.0.0.1:" + port, "-"}, nil, brokenWriter{}, &stderr))
 	require.Contains(t, stderr.String(), "disk full")
+}
+
+// A node without a leader may be days behind. Its backup is written, but replaces none, and a script must notice.
+func TestBackupOfNodeWithoutLeader(t *testing.T) {
+	t.Parallel()
+	s := wiretest.Start(t, wiretest.Options{Script: func(n int, f wire.Frame) *wiretest.Action {
+		if f.Type == wire.TypeReadIndexRequest && n > 0 {
+			return wiretest.Refuse(wire.CodeUnknown, "no leader")
+		}
+		return nil
+	}})
+	dir := t.TempDir()
+	args := []string{"backup", dir, "--keep", "1", "--nodes", s.Address()}
+	r := runCommand(t.Context(), nil, args...)
+	require.Equal(t, exitOK, r.code, r.stderr)
+	r = runCommand(t.Context(), nil, args...)
+	require.Equal(t, exitFailed, r.code)
+	require.Contains(t, r.stderr, "the backup is written, but may be missing the newest records")
+	require.Contains(t, runCommand(t.Context(), nil, "backup", "list", dir).stdout, "has 2 backups")
+}
+
+func TestBackupToUnmountedVolume(t *testing.T) {
+	port, _ := startServer(t, "a")
+	volume, fstab := t.TempDir(), filepath.Join(t.TempDir(), "fstab")
+	require.NoError(t, os.WriteFile(fstab, []byte("host:/export "+volume+" nfs\n"), 0o600))
+	t.Setenv("LIBMOUNT_FSTAB", fstab)
+	for _, name := range []string{"backups", "a.tar"} {
+		r := runCommand(t.Context(), nil, "backup", "--nodes", "127.0.0.1:"+port, filepath.Join(volume, name))
+		require.Contains(t, r.stderr, "is not mounted")
+	}
+	created, err := os.ReadDir(volume)
+	require.NoError(t, err)
+	require.Empty(t, created)
 }
 
 func TestWrongUsageOfBackup(t *testing.T) {

@@ -224,6 +224,9 @@ func lock(dir string) (unlock func(), err error) {
 	if info, err := os.Stat(filepath.Join(dir, "state")); err == nil && !info.IsDir() {
 		return nil, fmt.Errorf("%s is a data directory: choose another directory, preferably on another disk", dir)
 	}
+	if err := vfs.CheckMounted(dir); err != nil {
+		return nil, err
+	}
 	if err := (vfs.OS{}).MkdirAll(dir); err != nil {
 		return nil, err
 	}

@@ -164,6 +164,8 @@ type BucketStatus struct {
 	// Differs reports that the nodes do not see the same bucket. The leader writes a marker object, the claim; either
 	// this node cannot find it or, on the leader, no majority of the nodes can.
 	Differs bool `json:"differs,omitempty"`
+	// OnLogDisk reports that the bucket is a directory on the same file system as this node's log.
+	OnLogDisk bool `json:"on_log_disk,omitempty"`
 	// Uploading reports that this node is the leader, which does the uploads. Otherwise the fields below are zero,
 	// except for Tier.
 	Uploading bool `json:"uploading"`

@@ -162,7 +162,8 @@ func (c *config) flags(f *pflag.FlagSet) {
 	f.StringVar(&c.member.TLS.ClientCAFile, "tls-client-ca", "",
 		"`file` with the certificate authorities (CAs) that sign the client certificates of users (mTLS)")
 	f.StringVar(&c.tlsMode, "tls", "",
-		"`mode` of TLS: required, or optional while a cluster migrates to TLS (default required with --tls-cert)")
+		"`mode` of TLS: required, optional while a cluster migrates to TLS, or off for a server that has required it "+
+			"(default required with --tls-cert)")
 	c.oidcFlags(f)
 	c.member.Storage.SegmentBytes = storage.DefaultSegmentBytes
 	f.Var((*size)(&c.member.Storage.SegmentBytes), "segment-size", "size of a segment file, 16KiB to 1GiB")
@@ -465,13 +466,16 @@ func (c *config) readTLS(check checker, flags *pflag.FlagSet) {
 			o.CAFile = ""
 		}
 	}
-	check(slices.Contains([]string{"", "required", "optional"}, c.tlsMode), "tls", "must be required or optional")
+	check(slices.Contains([]string{"", "required", "optional", "off"}, c.tlsMode), "tls",
+		"must be required, optional or off")
+	c.member.NoTLS = c.tlsMode == "off"
 	if hasCert {
+		check(!c.member.NoTLS, "tls", "leave out --tls-cert")
 		check(o.KeyFile != "", "tls-cert", "needs --tls-key")
 		check(o.CAFile != "" || !inCluster, "tls-cert",
 			"needs --tls-ca in a cluster, to check the certificates of other nodes")
 	} else {
-		check(c.tlsMode == "", "tls", "needs --tls-cert")
+		check(c.tlsMode == "" || c.member.NoTLS, "tls", "needs --tls-cert")
 		check(o.KeyFile == "", "tls-key", "needs --tls-cert")
 		check(o.CAFile == "", "tls-ca", "needs --tls-cert")
 		check(o.ClientCAFile == "", "tls-client-ca", "needs --tls-cert")

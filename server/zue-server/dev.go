@@ -29,6 +29,7 @@ import (
 	"github.com/zue-log/zue/server/internal/demo"
 	"github.com/zue-log/zue/server/internal/local"
 	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/vfs"
 )
 
 const (
@@ -47,6 +48,7 @@ type dev struct {
 	sync     string
 	logLevel string
 	useTLS   bool
+	tlsSet   bool // --tls was given explicitly
 	withDemo bool
 	serving  server.Options
 
@@ -84,6 +86,7 @@ cluster is ready, and ends when the process that has started it ends. See docs/s
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			d.stdout = cmd.OutOrStdout()
 			d.nodesSet = cmd.Flags().Changed("nodes")
+			d.tlsSet = cmd.Flags().Changed("tls")
 			if err := d.read(stderr); err != nil {
 				return valueError{err}
 			}
@@ -215,6 +218,9 @@ func whileParentRuns(ctx context.Context) (_ context.Context, release func()) {
 
 // open creates the directory, and opens the ports.
 func (d *dev) open() (err error) {
+	if err := vfs.CheckMounted(d.options.Dir); err != nil {
+		return err
+	}
 	if err := os.MkdirAll(d.options.Dir, 0o777); err != nil {
 		return err
 	}
@@ -249,10 +255,15 @@ func (d *dev) start(ctx context.Context) error {
 	for _, n := range d.cluster.Nodes {
 		options := server.MemberOptions{
 			TLS:     d.tls,
+			NoTLS:   d.tlsSet && !d.useTLS,
 			Storage: storage.Options{Sync: d.policy, Logger: d.logger},
 			Server:  d.serving,
 		}
-		if err := n.Start(options); err != nil {
+		err := n.Start(options)
+		if errors.Is(err, server.ErrTLSRequired) {
+			return fmt.Errorf("%w: add --tls again, or allow plain text with --tls=false", server.ErrTLSRequired)
+		}
+		if err != nil {
 			return err
 		}
 	}

@@ -184,6 +184,6 @@ func TestDevDemo(t *testing.T) {
 	// Without its state, the demo must take its own topics for those of a user.
 	require.NoError(t, os.Remove(filepath.Join(dir, "demo.json")))
 	var stdout, stderr bytes.Buffer
-	require.Equal(t, exitFailed, run(t.Context(), []string{"dev", "--demo", "--dir", dir}, &stdout, &stderr))
+	require.Equal(t, exitFailed, run(t.Context(), []string{"dev", "--demo", "--tls", "--dir", dir}, &stdout, &stderr))
 	require.Contains(t, stderr.String(), `--demo: the cluster already has topic "orders", `)
 }

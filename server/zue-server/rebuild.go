@@ -175,12 +175,15 @@ func dirCommand(
 }
 
 // resolveDirs resolves a command's arguments against the user's working directory. Only the argument that is named
-// "backup" may be a URL instead of a directory.
+// "backup" may be a URL instead of a directory. It fails if the volume of a directory is not mounted.
 func resolveDirs(args, argNames []string) ([]string, error) {
 	dirs := slices.Clone(args)
 	for i, arg := range args {
 		if !location.IsURL(arg) {
 			dirs[i] = filepath.Clean(program.FromCaller(arg))
+			if err := vfs.CheckMounted(dirs[i]); err != nil {
+				return nil, err
+			}
 		} else if argNames[i] != "backup" {
 			return nil, program.Usagef("<%s>: must be a directory", argNames[i])
 		}
@@ -313,6 +316,7 @@ func (r *rebuilder) printNextSteps(dir string) {
 	if _, err := os.Stat(filepath.Join(dir, server.AuthRequiredFile)); err == nil {
 		fmt.Fprintln(r.out, `Changes of users that never reached the source are missing: `+
 			`check "zue-client user list" and "zue-client token list".`)
+		fmt.Fprintln(r.out, "The log does not have the server's flags: pass those for TLS again.")
 	}
 	if r.result.Tiered != nil || slices.Contains(r.result.AcceptedLoss, lossOfTiered) {
 		r.printTieredNextSteps(dir)

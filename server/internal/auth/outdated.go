@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/server/internal/errcode"
 )
 
@@ -24,10 +25,32 @@ var errOutdated = errcode.New(errcode.Overloaded,
 var ErrCredentialsUnknown = errcode.New(errcode.Overloaded,
 	"this node does not know these credentials, but has not caught up with a leader, so they may be new: retry, or try another node")
 
+// errRolledBack is the error of [Store.CheckNotRolledBack]. Clients retry, so that they continue with the restored server.
+var errRolledBack = errcode.New(errcode.Overloaded,
+	"this server serves only its admin key, because its bucket has another history: "+
+		"its disk was rolled back, or a copy of it has taken the bucket over; "+
+		`to keep the bucket's records and users, stop this server, and run "zue-server restore"; `+
+		"to keep this server's, restart it with a new prefix in --bucket and the old one in --former-bucket, "+
+		`and run "zue-client cluster claim-bucket --key-file <data_dir>/admin.key"`)
+
+// CheckNotRolledBack returns an [errcode.Error] if this is a single server whose bucket has another history of its log.
+// Its users may then be outdated, and its next offsets taken. The log keeps that finding until an operator claims a
+// bucket.
+func (s *Store) CheckNotRolledBack() error {
+	if s.alone() && s.node.Catalog().BucketState().Conflict == catalog.Superseded {
+		return errRolledBack
+	}
+	return nil
+}
+
 // Outdated reports whether the node may have missed changes of users, because it has not caught up with a leader since
 // it started, or for longer than the limit of [Store.Watch]. Such a node first tries to catch up, for up to
-// [CatchUpWait]. The result applies to a table that is read after the call.
+// [CatchUpWait]. The result applies to a table that is read after the call. A server that was rolled back is outdated
+// too.
 func (s *Store) Outdated(ctx context.Context) bool {
+	if s.CheckNotRolledBack() != nil {
+		return true
+	}
 	// For a joining node, Table does the waiting, and fails.
 	return s.outdated.Load() && s.mayHaveUsers() && !s.needsReadIndex.Load() && s.catchUp(ctx, CatchUpWait) != nil
 }
@@ -64,6 +87,9 @@ func (s *Store) Confirm() {
 
 // onlyStatus returns what remains of permissions that may be out of date.
 func (s *Store) onlyStatus(r Authorizer) Authorizer {
+	if err := s.CheckNotRolledBack(); err != nil {
+		return deny(err) // not even the status, because the server knows that its users are wrong
+	}
 	limited := deny(errOutdated)
 	// A node without users may have missed the first one. It must not show the whole status of the other nodes.
 	limited.wasMonitor = r.MayMonitor() && s.authRequired.Load()

@@ -325,7 +325,7 @@ func (b *Broker) Traffic() Traffic {
 // Check is the result of a health check.
 type Check struct {
 	Name string
-	Err  error // nil if the check has passed; not an errcode.Error
+	Err  error // nil if the check has passed; not always an errcode.Error
 }
 
 // Health runs the liveness check, which fails if only a restart can help the node. If ready is set, it also runs the
@@ -365,6 +365,9 @@ func (b *Broker) Health(ready bool) []Check {
 		if errors.Is(err, context.DeadlineExceeded) || errors.Is(err, core.ErrNoLeader) {
 			err = errors.New("this node is missing records that others have, or cannot reach the leader")
 		}
+	}
+	if err == nil {
+		err = b.Users.CheckNotRolledBack()
 	}
 	if err == nil && b.SettingUp() {
 		err = errors.New("the first user and the topics are not created yet")

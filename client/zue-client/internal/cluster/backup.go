@@ -89,11 +89,12 @@ func (a *app) backup(ctx context.Context, s cli.Server, destPath string, destBuc
 	}
 	defer c.Close()
 	// Wait until the node has every record that has been acknowledged so far.
-	if _, err := c.Log().EndOffset(a.Limit(ctx)); err != nil {
+	_, unconfirmed := c.Log().EndOffset(a.Limit(ctx))
+	if unconfirmed != nil {
 		if ctx.Err() != nil {
-			return err
+			return unconfirmed
 		}
-		a.Warn("the backup may be missing the newest records: %v", err)
+		keep = 0 // the backup may be the last copy of a lost cluster, but also days out of date
 	}
 	from, err := c.Backup(a.Limit(ctx))
 	if err != nil {
@@ -129,7 +130,11 @@ func (a *app) backup(ctx context.Context, s cli.Server, destPath string, destBuc
 		return err
 	}
 	a.warnOfTiered(ctx, c)
-	return a.reportBackup(r, destPath)
+	if err := a.reportBackup(r, destPath); err != nil || unconfirmed == nil {
+		return err
+	}
+	return fmt.Errorf("the backup is written, but may be missing the newest records, so no older one was deleted: "+
+		"back up a node that is in sync (%v)", unconfirmed)
 }
 
 // warnOfTiered warns if the cluster has records in tiered storage, because a backup does not include them.
@@ -154,6 +159,9 @@ func (a *app) warnOfTiered(ctx context.Context, c *client.Client) {
 func (a *app) archiveTo(
 	ctx context.Context, from *client.Backup, path string, o backup.Options,
 ) (r backup.Result, err error) {
+	if err := vfs.CheckMounted(path); err != nil {
+		return r, err
+	}
 	f, err := os.CreateTemp(filepath.Dir(path), filepath.Base(path)+".*.partial")
 	if err != nil {
 		return r, err

@@ -1,0 +1,155 @@
+package server
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"net/http"
+	"os"
+	"path/filepath"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/net/api"
+	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/replication"
+	"github.com/zue-log/zue/server/internal/oidc"
+	"github.com/zue-log/zue/storage/bucket"
+	"github.com/zue-log/zue/tests/harness"
+)
+
+// startAndStop starts a single server, and stops it again. If it is exposed, it claims to listen beyond loopback.
+func startAndStop(t *testing.T, dir string, exposed bool) error {
+	o := MemberOptions{Dir: dir, Listener: harness.Listen(t).(Listener)}
+	if exposed {
+		o.Listener = exposedListener{o.Listener}
+	}
+	m, err := StartMember(o)
+	if err != nil {
+		return err
+	}
+	return m.Stop(t.Context())
+}
+
+func TestExposedServerCreatesNoParents(t *testing.T) {
+	t.Parallel()
+	parent := filepath.Join(t.TempDir(), "zue")
+	require.ErrorContains(t, startAndStop(t, parent+"/data", true), parent+" does not exist")
+	require.NoDirExists(t, parent)
+	require.NoError(t, startAndStop(t, parent+"/data", false))
+	require.NoError(t, startAndStop(t, parent+"/other/", true))
+}
+
+func TestLostSingleSignOnFlags(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	writeFile(t, filepath.Join(dir, oidc.KeysFile), "{}")
+	require.ErrorContains(t, startAndStop(t, dir, false), "--oidc-issuer")
+	writeFile(t, filepath.Join(dir, AuthRequiredFile), "")
+	require.NoError(t, startAndStop(t, dir, false), "with users, the server stays closed")
+}
+
+// flakyBucket cannot be listed while it is down.
+type flakyBucket struct {
+	bucket.Bucket
+	down atomic.Bool
+}
+
+// List implements [bucket.Bucket].
+func (b *flakyBucket) List(ctx context.Context, dir, after string) ([]bucket.Object, error) {
+	if b.down.Load() {
+		return nil, io.ErrClosedPipe
+	}
+	return b.Bucket.List(ctx, dir, after)
+}
+
+// rolledBack returns a stopped single server whose disk is missing the effects of after.
+func rolledBack(t *testing.T, b bucket.Bucket, before, after func(admin *client.Client)) *testNode {
+	n := startCluster(t, 1, func(o *MemberOptions) {
+		o.Backup = replication.Backup{Bucket: b, Interval: 100 * time.Millisecond}
+	}).nodes[0]
+	run := func(step func(*client.Client)) {
+		step(connect(t, n.addr, withKey(t, n.dir, nil)))
+		n.awaitBucket("the backup", func(b *api.BucketStatus) bool {
+			return !b.NewestBaseBackup.IsZero() && b.LagSeconds == 0
+		})
+		n.stop()
+	}
+	run(before)
+	snapshot := t.TempDir()
+	require.NoError(t, os.CopyFS(snapshot, os.DirFS(n.dir)))
+	n.start()
+	run(after)
+	n.dir = snapshot
+	return n
+}
+
+func TestRolledBackServerServesOnlyItsKey(t *testing.T) {
+	t.Parallel()
+	ctx, old := t.Context(), bucket.Dir{Path: t.TempDir()}
+	n := rolledBack(t, old, func(admin *client.Client) {
+		require.NoError(t, admin.AddUser(ctx, "root", passwordOf("root")))
+		require.NoError(t, admin.AddUser(ctx, "eve", passwordOf("eve")))
+		require.NoError(t, admin.Grant(ctx, "User:eve", api.ACL{Permission: api.PermissionWrite, Pattern: "*"}))
+	}, func(admin *client.Client) {
+		require.NoError(t, admin.DeleteUser(ctx, "eve"))
+	})
+	appendAsEve := func() error {
+		c, err := client.Dial(ctx, []string{n.addr}, client.Options{User: "eve", Password: passwordOf("eve"), NoRetry: true})
+		if err != nil {
+			return err
+		}
+		defer c.Close()
+		_, err = c.Append(ctx, nil, []byte("v"))
+		return err
+	}
+	moved := replication.Backup{Bucket: bucket.Dir{Path: t.TempDir()}, FormerBuckets: []bucket.Bucket{old}}
+	// The first start finds out. Neither a restart without the bucket nor a new prefix makes the server forget.
+	for _, backup := range []replication.Backup{{Bucket: old}, {}, moved} {
+		if n.Member != nil {
+			n.stop()
+		}
+		n.tune = func(o *MemberOptions) { o.Backup = backup }
+		n.start()
+		require.ErrorContains(t, appendAsEve(), "rolled back")
+		require.ErrorContains(t, n.Ready(), "rolled back")
+		require.NoError(t, n.Alive())
+		require.Contains(t, fmt.Sprint(n.Status().Warnings), "rolled back")
+	}
+	require.NoError(t, connect(t, n.addr, withKey(t, n.dir, nil)).ClaimBucket(ctx, false))
+	require.NoError(t, appendAsEve())
+	require.NoError(t, n.Ready())
+}
+
+func TestRollbackIsFoundAfterAnOutage(t *testing.T) {
+	t.Parallel()
+	b := &flakyBucket{Bucket: bucket.Dir{Path: t.TempDir()}}
+	appendOne := func(c *client.Client) {
+		_, err := c.Append(t.Context(), nil, []byte("v"))
+		require.NoError(t, err)
+	}
+	n := rolledBack(t, b, appendOne, appendOne)
+	b.down.Store(true)
+	n.start()
+	p := n.dial()
+	p.append("the server cannot know yet")
+
+	b.down.Store(false)
+	n.awaitBucket("the conflict", func(b *api.BucketStatus) bool { return b.Refused })
+	p.send(wire.ReadRequest{})
+	p.refused(wire.CodeOverloaded)
+	code, text := fetch(t, "http://"+n.addr+"/v1/topics/default/records")
+	require.Equal(t, http.StatusServiceUnavailable, code)
+	require.Contains(t, text, "rolled back")
+}
+
+func TestBucketOnTheLogsDisk(t *testing.T) {
+	t.Parallel()
+	n := startCluster(t, 1, tierTo(t.TempDir())).nodes[0]
+	_, page := fetch(t, "http://"+n.addr+"/v1/cluster")
+	require.Contains(t, page, "is no backup")
+}
