@@ -428,6 +428,9 @@ func (in *instance) describe(st *api.Status) {
 	for _, n := range in.groups.DroppedJobs() {
 		st.DroppedJobs += n
 	}
+	for _, n := range in.groups.FailingJobs() {
+		st.FailingJobs += n
+	}
 	st.QueuesFullOfDelays = in.groups.FullOfDelays()
 	if err := in.users.CheckNotRolledBack(); err != nil {
 		st.Warnings = append(st.Warnings, err.Error())

@@ -27,7 +27,7 @@ func TestWorkOutlastsAnOutage(t *testing.T) {
 // The command has worked before, and only one job fails, so nothing suggests that the command is broken.
 func TestWorkKeepsRetryingAJob(t *testing.T) {
 	t.Parallel()
-	port, _ := startServer(t, "true", "[ $ZUE_DELIVERY_COUNT = 9 ] && echo done")
+	port, _ := startServer(t, "true", "[ $ZUE_DELIVERY_COUNT = 7 ] && echo done")
 	run := runOn(t, port)
 	require.Equal(t, exitOK, run("", "group alter g share.retry.backoff.max.ms=1").code)
 	const evaluate = `eval "$(cat)"`
@@ -56,6 +56,7 @@ func TestWorkUntilEmptyDoesNotWaitForJobsThatKeepFailing(t *testing.T) {
 	got := drain(t, port, "--give-up-after 1ms", "cat")
 	require.Equal(t, exitFailed, got.code)
 	require.Contains(t, got.stderr, "1 job keeps failing")
+	require.Contains(t, runOn(t, port)("", "doctor").stdout, `share group "g" has 1 job that keeps failing`)
 }
 
 func TestWorkStopsIfTheCommandAlwaysFails(t *testing.T) {

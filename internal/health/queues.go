@@ -4,6 +4,7 @@ import (
 	"fmt"
 
 	"github.com/zue-log/zue/internal/units"
+	"github.com/zue-log/zue/net/api"
 )
 
 // droppedJobs returns a problem if share groups have given up on delivering some records (jobs). The problem is urgent,
@@ -17,6 +18,23 @@ func (c *Cluster) droppedJobs() []Problem {
 		`"group redrive <group>" delivers the jobs again, and "group forget <group>" accepts the loss`,
 		units.Count(c.Leader.DroppedJobs, "job"))
 	return []Problem{{Urgent: true, Text: text}}
+}
+
+// failingJobs returns a problem if share groups without a delivery limit have jobs that keep failing. A status does not
+// name the groups, because a user may not be allowed to describe them: see [FailingGroup].
+func (c *Cluster) failingJobs() []Problem {
+	if c.Leader == nil || c.Leader.FailingJobs == 0 {
+		return nil
+	}
+	text := fmt.Sprintf("share groups keep retrying %s after 5 or more failures: fix the workers, "+
+		"make them reject bad jobs, or give the group a dead-letter topic", units.Count(c.Leader.FailingJobs, "job"))
+	return []Problem{{Text: text}}
+}
+
+// FailingGroup returns the problem that names a group with jobs that keep failing.
+func FailingGroup(g *api.GroupSummary) Problem {
+	return Problem{Text: fmt.Sprintf(`share group %q has %s that %s failing: "zue-client group describe" shows the `+
+		"first unfinished offsets", g.Name, units.Count(g.FailingJobs, "job"), units.Verb(g.FailingJobs, "keeps", "keep"))}
 }
 
 // delayedJobs returns a problem if share groups have stopped delivering from a partition because too many of its

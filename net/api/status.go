@@ -58,6 +58,9 @@ type Status struct {
 	// DroppedJobs counts the records on which share groups gave up without a dead letter, and that have not been
 	// redriven or forgotten since. Only the leader reports it.
 	DroppedJobs int `json:"dropped_jobs,omitempty"`
+	// FailingJobs counts the jobs that have failed at least 5 times, and that share groups retry without a limit. Only
+	// the leader reports it.
+	FailingJobs int `json:"failing_jobs,omitempty"`
 	// QueuesFullOfDelays counts the partitions in which a share group delivers no new jobs, because too many wait for a
 	// retry.
 	QueuesFullOfDelays int `json:"queues_full_of_delays,omitempty"`

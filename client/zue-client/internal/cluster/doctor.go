@@ -7,6 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/client/zue-client/internal/cli"
 	"github.com/zue-log/zue/internal/health"
 	"github.com/zue-log/zue/internal/program"
@@ -23,7 +24,7 @@ func (a *app) doctorCommand() *cobra.Command {
   - standbys that lag behind or cannot be promoted
   - damaged data and full disks
   - open transactions that block consumers
-  - jobs that work queues have dropped
+  - jobs that work queues have dropped, or that keep failing
   - limits that clients have reached in the last hour
   - clocks, settings or versions that differ between nodes
 
@@ -47,6 +48,9 @@ func (a *app) doctor(ctx context.Context, s cli.Server) error {
 		return errMayNotMonitor
 	}
 	found := poll.Problems()
+	if poll.Leader != nil && poll.Leader.FailingJobs > 0 {
+		found = append(found, a.failingGroups(ctx, s)...)
+	}
 	var text strings.Builder
 	for i := range found {
 		f := &found[i]
@@ -64,4 +68,23 @@ func (a *app) doctor(ctx context.Context, s cli.Server) error {
 		return program.ErrReported
 	}
 	return err
+}
+
+// failingGroups returns a problem for each share group that has jobs that keep failing, and that the user may describe.
+func (a *app) failingGroups(ctx context.Context, s cli.Server) (found []health.Problem) {
+	err := a.WithClient(ctx, s, client.Options{}, func(ctx context.Context, c *client.Client) error {
+		for g, err := range c.Groups(ctx, "") {
+			if err != nil {
+				return err
+			}
+			if g.FailingJobs > 0 {
+				found = append(found, health.FailingGroup(&g))
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		a.Warn("find the groups with failing jobs: %v", err)
+	}
+	return found
 }
