@@ -1,6 +1,7 @@
 package server
 
 import (
+	"encoding/base64"
 	"fmt"
 	"net/http"
 	"strings"
@@ -63,6 +64,10 @@ func TestAPICursorKnowsWhatWasRemoved(t *testing.T) {
 		cleanUntil(a, "retention", func() bool { return len(a.page(path).Records) == 0 })
 		require.Contains(t, a.want(http.StatusConflict, "GET "+path+"cursor="+behind, ""), "not read yet")
 		a.want(http.StatusOK, "GET "+path+"cursor="+finished, "")
+		beforeLevel4, err := base64.RawURLEncoding.DecodeString(behind)
+		require.NoError(t, err)
+		clear(beforeLevel4[20:]) // the checksum of no topics
+		a.want(http.StatusConflict, "GET "+path+"cursor="+base64.RawURLEncoding.EncodeToString(beforeLevel4), "")
 		a.want(http.StatusOK, "GET "+path+"cursor="+a.page(path).StartCursor, "")
 	})
 	t.Run("gaps of compaction", func(t *testing.T) {

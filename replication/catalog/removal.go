@@ -22,13 +22,6 @@ func (r Removal) merge(other Removal) Removal {
 	return Removal{max(r.GlobalEnd, other.GlobalEnd), max(r.Index, other.Index)}
 }
 
-// Removal returns the last removal in a partition, or the zero value if there was none since [SafeDefaultsLevel].
-func (r *Reader) Removal(partition uint32) Removal {
-	r.mu.RLock()
-	defer r.mu.RUnlock()
-	return r.removals.byPartition[partition]
-}
-
 // removalTable is the part of the catalog that has the last [Removal] of each partition.
 type removalTable struct {
 	topics      *topicTable

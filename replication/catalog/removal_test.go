@@ -9,6 +9,12 @@ import (
 	"github.com/zue-log/zue/storage"
 )
 
+func removalOf(t *testing.T, c *Catalog, partition uint32) Removal {
+	view, err := c.Reader().View(partition)
+	require.NoError(t, err)
+	return view.Removal
+}
+
 // Removals are written only from their format level on, take effect with their commit, and go with their topic.
 func TestRemovals(t *testing.T) {
 	c := tieredCatalog(t)
@@ -21,18 +27,18 @@ func TestRemovals(t *testing.T) {
 	}
 	require.Equal(t, []byte{controlStarts, 1, 1}, trim(1, 2).Body)
 	applyControl(t, c, EncodeLevel(SafeDefaultsLevel))
-	require.Zero(t, c.Reader().Removal(1))
+	require.Zero(t, removalOf(t, c, 1))
 
 	first := trim(2, 5).Index
 	c.Commit(first)
 	undone := trim(3, 8).Index
-	require.Equal(t, Removal{5, first}, c.Reader().Removal(1))
+	require.Equal(t, Removal{5, first}, removalOf(t, c, 1))
 	c.Truncate(undone)
 	c.Commit(trim(3, 0).Index) // it removes no readable record
-	require.Equal(t, Removal{5, first}, c.Reader().Removal(1))
+	require.Equal(t, Removal{5, first}, removalOf(t, c, 1))
 	unknown := trim(4, UnknownGlobalEnd).Index
 	c.Commit(unknown)
-	require.Equal(t, Removal{30, unknown}, c.Reader().Removal(1))
+	require.Equal(t, Removal{30, unknown}, removalOf(t, c, 1))
 
 	change(t, c, Change{Op: Delete, Name: "a"})
 	require.Empty(t, c.removals.byPartition)
@@ -72,7 +78,7 @@ func TestCheckpointBetweenRemovals(t *testing.T) {
 		}
 		led.Commit(led.NextIndex() - 1)
 		for partition := range uint32(3) {
-			require.Equal(t, led.Reader().Removal(partition), late.Reader().Removal(partition), "seed %d", seed)
+			require.Equal(t, removalOf(t, led, partition), removalOf(t, late, partition), "seed %d", seed)
 			require.Equal(t, *led.topics.logStartOffset(partition), *late.topics.logStartOffset(partition))
 		}
 	}

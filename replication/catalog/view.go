@@ -85,6 +85,8 @@ type View struct {
 	LastStableOffset uint64
 	// Outcomes tells which batches are aborted. The answer is final for the batches before LastStableOffset.
 	Outcomes
+	// Removal is the zero value if the partition has lost no record since [SafeDefaultsLevel].
+	Removal Removal
 }
 
 // View returns a snapshot of a partition's offsets and aborted transactions. It fails like [Reader.Usage].
@@ -96,11 +98,11 @@ func (r *Reader) View(partition uint32) (View, error) {
 	case p != nil:
 		u := Usage{*r.topics.logStartOffset(partition), p.committed.endOffset, p.committed.bytes}
 		if planted.Bug("open records visible") {
-			return View{u, u.End, r.outcomes()}, nil
+			return View{u, u.End, r.outcomes(), r.removals.byPartition[partition]}, nil
 		}
 		// The last stable offset is where the oldest open transaction begins, clamped to the partition's offsets.
 		lastStable := max(u.Start, min(u.End, r.transactions.open.firstOpen(partition).firstOffset))
-		return View{u, lastStable, r.outcomes()}, nil
+		return View{u, lastStable, r.outcomes(), r.removals.byPartition[partition]}, nil
 	case !r.log.fullyLoaded():
 		return View{}, ErrStillLoading
 	}

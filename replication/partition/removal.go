@@ -10,15 +10,26 @@ import (
 // fail, because neither damage nor an outage of the bucket may prevent a deletion.
 func (r Reader) LocateRemovals(starts []catalog.Start) {
 	r = r.With(ReadCommitted).Backward(len(starts))
-	for i := range starts {
-		s := &starts[i]
-		view, err := r.Catalog.View(s.Partition)
-		if err == nil {
-			s.GlobalEnd, err = r.globalEndBefore(&view, s.Partition, s.Offset)
+	locate := func(r Reader, i int) error {
+		view, err := r.Catalog.View(starts[i].Partition)
+		if err != nil || starts[i].Offset > view.End {
+			return nil
 		}
-		if err != nil || s.Offset > view.End {
-			s.GlobalEnd = catalog.UnknownGlobalEnd
-			r = r.WithoutWaiting() // the bucket may be down
+		globalEnd, err := r.globalEndBefore(&view, starts[i].Partition, starts[i].Offset)
+		if err == nil {
+			starts[i].GlobalEnd = globalEnd
+		}
+		return err
+	}
+	for i := range starts {
+		starts[i].GlobalEnd = catalog.UnknownGlobalEnd
+	}
+	if r.Each(len(starts), locate) == nil {
+		return
+	}
+	for i := range starts {
+		if starts[i].GlobalEnd == catalog.UnknownGlobalEnd {
+			_ = locate(r.WithoutWaiting(), i) // the bucket may be down
 		}
 	}
 }

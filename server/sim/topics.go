@@ -366,7 +366,8 @@ func (c *client) trim() {
 	// The 2 extra choices are offsets at or beyond the partition's end.
 	offset := p.someOffset(c.rng.IntN(len(p.records) + 2))
 	p.trimOffset = max(p.trimOffset, offset)
-	a := core.NewControl(catalog.AdvanceLogStarts(0, catalog.Start{Partition: p.number, Offset: offset}))
+	start := catalog.Start{Partition: p.number, Offset: offset, GlobalEnd: catalog.UnknownGlobalEnd}
+	a := core.NewControl(catalog.AdvanceLogStarts(0, start))
 	c.submit(a, func() {
 		u, err := c.world.catalog.Reader().Usage(p.number)
 		inModel := a.Index <= c.lastCommitted // otherwise, the entry is damaged on the node that responded

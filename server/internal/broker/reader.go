@@ -215,19 +215,18 @@ func (r *Reader) acceptRemovals() {
 }
 
 func (r *Reader) acceptRemoval(p *readPosition) {
-	r.removedUpTo = max(r.removedUpTo, r.caller.broker.catalog.Removal(r.ref(p).number).Index)
+	view, _ := r.caller.broker.catalog.View(r.ref(p).number) // it is empty if the topic was just deleted
+	r.removedUpTo = max(r.removedUpTo, view.Removal.Index)
 }
 
 // missesRecords reports whether a partition has lost a record after the cursor since the read began.
 func (r *Reader) missesRecords(p readPosition) bool {
-	number := r.ref(&p).number
-	removal := r.caller.broker.catalog.Removal(number)
-	if removal.Index <= r.removedUpTo || removal.GlobalEnd <= r.cursor.GlobalOffset {
+	view, _ := r.caller.broker.catalog.View(r.ref(&p).number) // it is empty if the topic was just deleted
+	if view.Removal.Index <= r.removedUpTo || view.Removal.GlobalEnd <= r.cursor.GlobalOffset {
 		return false
 	}
 	// GlobalEnd is too high if the leader could not locate the record. A record before the cursor disproves a loss.
-	usage, _ := r.caller.broker.catalog.Usage(number) // it is empty if the topic was just deleted
-	return p.offset <= usage.Start
+	return p.offset <= view.Start
 }
 
 // Remaining returns how many readable offsets lie before and after the cursor, summed over the reader's partitions. It
@@ -384,15 +383,15 @@ func (r *Reader) SeekCursor(c Cursor) error {
 		return err
 	}
 	r.failOnDeletion = true
+	r.removedUpTo = 0 // a cursor with a sum is older than all removals
 	if c.SummedTopics == notSummed {
 		r.usesRemovals, r.removedUpTo = true, c.Check
-		if slices.ContainsFunc(r.positions, r.missesRecords) {
-			r.deletionErr = errRemoved
-		}
-		return nil
 	}
-	// Unread records may have been deleted already, which the cursor's sum of offsets reveals. But the sum covers only
-	// non-compacted topics, so it is useless after a change of cleanup.policy.
+	if slices.ContainsFunc(r.positions, r.missesRecords) {
+		r.deletionErr = errRemoved
+	}
+	// A sum of offsets also reveals the deletions that the catalog has not recorded. But it covers only non-compacted
+	// topics, so it is useless after a change of cleanup.policy.
 	if c.SummedTopics != r.cursor.SummedTopics {
 		return nil
 	}
@@ -530,10 +529,7 @@ func (r *Reader) visitFetched(p *readPosition, fetched *Fetched, visit Visit) (m
 
 // isLoss reports whether the reader has missed records, given that the log start offset has passed its offset p.
 func (r *Reader) isLoss(p *readPosition) bool {
-	if r.usesRemovals {
-		return r.missesRecords(*p)
-	}
-	return !r.topics[p.topic].compacted
+	return r.missesRecords(*p) || !r.usesRemovals && !r.topics[p.topic].compacted
 }
 
 // skipTo advances the reader to an offset of a partition, past aborted or removed records. The reader's position in the
