@@ -25,6 +25,9 @@ func (l *Log) OffsetForTime(ctx context.Context, t time.Time) (uint64, error) {
 // Tail returns an iterator over the records of all topics, from a global offset on. [Tail.Partition] returns the
 // partition of each record. To continue later, store [Tail.GlobalOffset], and start after it. The rest is as described
 // for [Partition.Tail].
+//
+// The whole log begins after the last record in tiered storage. Set [TailOptions.Skipped] to learn that the tail has
+// left out earlier records, and read those by their topics.
 func (l *Log) Tail(offset uint64, o TailOptions) *Tail {
 	t := l.all.Tail(offset, o)
 	t.cache = &partitionCache{partitions: map[uint32]*Partition{}}

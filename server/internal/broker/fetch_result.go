@@ -329,6 +329,9 @@ func (f *Fetch) readLog(p *Fetched) error {
 		p.ReadableEnd = next // stop here: this node does not know yet whether the next batch is committed or aborted
 	}
 	f.holdLease(lease)
+	if batches, err = f.withoutRemoved(batches); err != nil {
+		return err
+	}
 	f.memoryNeeded += cap(batches) * logBatchMemory
 	f.LogBatches = batches
 	p.Next = next
