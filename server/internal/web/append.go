@@ -117,6 +117,9 @@ type atomicAppend struct {
 	partitionNumbers []uint32         // element i is the cluster-wide number of the partition of batches[i]
 	slots            []recordSlot     // one for each record, in request order
 	encoding         recordtext.Encoding
+
+	keySearch   broker.KeySearch
+	copiedBytes int // the approximate memory of the copies of tombstones
 }
 
 // recordSlot locates a record among the batches of an append request: which batch it is in, and its index in that
@@ -220,26 +223,28 @@ func (e *atomicAppend) add(c *broker.Caller, a *newAppend, now int64) error {
 			return err
 		}
 	}
+	records, err := e.decode(a, partition, now)
+	if err != nil {
+		return err
+	}
 	// A record goes to the partition that the append or the record names, or else to that of its key's hash. All
 	// remaining records go to one random partition.
 	keyless := rand.IntN(len(t.Partitions))
-	for i := range a.Records {
-		r, err := (*recordtext.Object)(&a.Records[i]).Record(now, &e.encoding)
+	holders, unsearched := e.findDeletedKeys(c, t, records)
+	for _, r := range records {
 		switch {
-		case err != nil:
-			return errcode.New(recordErrorKind(err), "record %d for %s: %w", i+1, a.Topic, err)
-		case partition != recordtext.NoPartition:
-			if r.Partition != recordtext.NoPartition && r.Partition != partition {
-				return errcode.New(errcode.Contradiction,
-					"record %d for %s names partition %d, but its append is for partition %d", i+1, a.Topic,
-					r.Partition, partition)
-			}
-			r.Partition = partition
-		case r.Partition != recordtext.NoPartition: // the record's own choice stands
+		case r.Partition != recordtext.NoPartition:
+			noteHolder(holders, &r.Record, r.Partition)
 		case r.Key != nil:
 			r.Partition = partitioner.Of(r.Key, len(t.Partitions))
+			if r.Value == nil {
+				err = e.copyTombstone(t, &r, slices.Concat(holders[string(r.Key)], unsearched))
+			}
 		default:
 			r.Partition = keyless
+		}
+		if err != nil {
+			return err
 		}
 		at, err := e.batchFor(t, r.Partition)
 		if err != nil {
@@ -249,6 +254,26 @@ func (e *atomicAppend) add(c *broker.Caller, a *newAppend, now int64) error {
 		e.records[at] = append(e.records[at], r.Record)
 	}
 	return nil
+}
+
+// decode converts the records of a. partition is the one that a names for all of them, or [recordtext.NoPartition].
+func (e *atomicAppend) decode(a *newAppend, partition int, now int64) ([]recordtext.Record, error) {
+	records := make([]recordtext.Record, len(a.Records))
+	for i := range a.Records {
+		r, err := (*recordtext.Object)(&a.Records[i]).Record(now, &e.encoding)
+		switch {
+		case err != nil:
+			return nil, errcode.New(recordErrorKind(err), "record %d for %s: %w", i+1, a.Topic, err)
+		case r.Partition == recordtext.NoPartition:
+			r.Partition = partition
+		case partition != recordtext.NoPartition && r.Partition != partition:
+			return nil, errcode.New(errcode.Contradiction,
+				"record %d for %s names partition %d, but its append is for partition %d", i+1, a.Topic,
+				r.Partition, partition)
+		}
+		records[i] = r
+	}
+	return records, nil
 }
 
 // expectEndOffset implements "expected_offset": the append succeeds only if the partition's end offset equals
