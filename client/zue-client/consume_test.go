@@ -122,7 +122,7 @@ func TestConsumeSelectsRecords(t *testing.T) {
 	require.Equal(t, ok("a"), at(t, s, "get", "orders 17 -p 2 -f %v"))
 	requireFailure(t, s, `topic "orders" has no record with key "19"`, at(t, s, "get", "orders 19"))
 	require.Equal(t, exitOK, at(t, s, "produce", "orders --key 17 --tombstone -p 1").code)
-	requireFailure(t, s, `key "17" was deleted: offset 0 of orders/1 is a tombstone`, at(t, s, "get", "orders 17"))
+	requireFailure(t, s, `key "17" was deleted: offset 0 of orders/1 is a tombstone`, at(t, s, "get", "orders 17 -p 1"))
 }
 
 // The order holds across segments and fetches, also for a consumer that follows while the records arrive.
@@ -236,6 +236,12 @@ func (w *heldOutput) Write(b []byte) (int, error) {
 // Compaction may replace records that consume has not read yet by records after the end at which it would stop.
 func TestConsumeDuringCompaction(t *testing.T) {
 	t.Parallel()
+	t.Run("all", func(t *testing.T) { testConsumeDuringCompaction(t) })
+	t.Run("last", func(t *testing.T) { testConsumeDuringCompaction(t, "--last", "8") })
+}
+
+func testConsumeDuringCompaction(t *testing.T, flags ...string) {
+	t.Parallel()
 	s := wiretest.Start(t, wiretest.Options{Member: wiretest.StartCompacting(t)})
 	require.Equal(t, exitOK, lines(t, s, "table\nfiller\n", "topic create", "--stdin", "cleanup.policy=compact").code)
 	const keys = 8 // more than two fetches
@@ -252,7 +258,7 @@ func TestConsumeDuringCompaction(t *testing.T) {
 		})
 	}}
 	require.Equal(t, exitOK,
-		run(t.Context(), harness.ClientArgs(`consume table -f %k\n`, s.Address()), nil, stdout, os.Stderr))
+		run(t.Context(), harness.ClientArgs(`consume table -f %k\n`, s.Address(), flags...), nil, stdout, os.Stderr))
 	require.Equal(t, numbers(keys), stdout.String())
 }
 
@@ -350,8 +356,10 @@ func TestConsumeFilter(t *testing.T) {
 
 	for _, flags := range []string{"", " --last 2"} {
 		got := at(t, s, "consume", "default --filter value.totl>100"+flags)
+		requireFailure(t, s, "--filter failed on every record: no such key: totl", got)
+		got = at(t, s, "consume", "default --filter value.total>1000"+flags)
 		require.Equal(t, exitOK, got.code)
-		require.Contains(t, got.stderr, "--filter failed on at least one: no such key: totl")
+		require.Contains(t, got.stderr, "--filter failed on at least one: ")
 	}
 
 	got := at(t, s, "consume", `default --filter key!="3"||value.matches("a{1000}b")`)

@@ -113,9 +113,9 @@ func TestRemovedRecordsAreSkipped(t *testing.T) {
 		return nil
 	})
 	skipped := "zue-client: skipped offsets 0 to 1 of default/0: removed by retention or a trim\n"
-	require.Equal(t, result{exitOK, "c\n", skipped}, at(t, s, "consume", "default --follow --from 0 --count 1"))
-	require.Equal(t, result{exitOK, "c\n", skipped}, at(t, s, "consume", "default --from 0"))
-	require.Equal(t, result{exitOK, "", "zue-client: skipped offset 0 of default/0: removed by retention or a trim\n"},
+	require.Equal(t, result{exitFailed, "c\n", skipped}, at(t, s, "consume", "default --follow --from 0 --count 1"))
+	require.Equal(t, result{exitFailed, "c\n", skipped}, at(t, s, "consume", "default --from 0"))
+	require.Equal(t, result{exitFailed, "", "zue-client: skipped offset 0 of default/0: removed by retention or a trim\n"},
 		at(t, s, "consume", "default --from 0 --to 1"))
 	require.Equal(t, ok("c\n"), at(t, s, "consume", "default"))
 	require.Equal(t, ok("c\n"), at(t, s, "consume", "default --last 1"))

@@ -280,13 +280,13 @@ func testTieredLikeLocal(t *testing.T, s3 *seaweed.Server, prefix string) {
 	u.waitHealthy()
 	u.waitEqual()
 	u.eventually("a copy without tiered records", func() error { return wiped.CheckErased("in tiere,") })
-	for _, command := range [][]string{{"cluster", "verify"}, {"consume", "--all"}, {"topic", "describe", "tiered"}} {
+	for _, command := range [][]string{{"cluster", "verify"}, {"consume", "--all", "--last", "1"}, {"topic", "describe", "tiered"}} {
 		_, err := u.dial().Append(t.Context(), nil, []byte("local"))
 		require.NoError(t, err)
 		u.waitEqual()
 		r := run(t, append(command, "--nodes", wiped.Address())...)
 		require.Zero(t, r.Code, r.Stderr)
-		require.Regexp(t, `the same: |omits tiered|bytes +tiered`, r.Stdout+r.Stderr)
+		require.Regexp(t, `the same: |^local\n$|bytes +tiered`, r.Stdout+r.Stderr)
 	}
 
 	times := []int64{0, began + 215, began + 333, began + 10*rounds + 20}

@@ -1,12 +1,14 @@
 package records
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
 	"math"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -61,8 +63,8 @@ func (a *app) consumeCommand() *cobra.Command {
 		Use:   "consume {<topic>... | --all}",
 		Short: "Print the records of topics, in the order in which they were appended",
 		Long: `consume prints the records of all partitions of the topics, in the order in which they were appended, and
-then exits. With --follow, it waits for new records instead of exiting. It prints only committed records, and warns if
-retention or a trim has removed records before it could read them.
+then exits. With --follow, it waits for new records instead of exiting. It prints only committed records. If
+retention or a trim has removed records before it could read them, it prints the others, and the exit code is 1.
 
 With --group, consume joins a consumer group, reads its assigned partitions from the committed offsets, and commits
 what it has printed. A new group starts at the earliest records. If other members use the consumer protocol (KIP-848),
@@ -195,10 +197,13 @@ type consumer struct {
 	output      io.Writer     // for the records
 	cluster     string        // the cluster's id, to detect a restore, after which offsets may refer to other records
 	printed     uint64        // number of records printed
+	filtered    int           // number of records that --filter has examined
 	recordsRead atomic.Uint64 // number of records read, including those that were filtered out
 
 	decoder decoder
 	record  recordtext.Record // the current record of a scan
+
+	skipErr error // records that should have been printed were no longer there
 
 	warnedOfTransaction bool
 	warnedOfBytes       map[topicPart]bool // a key or value could not be decoded
@@ -242,14 +247,14 @@ func (a *app) consume(ctx context.Context, s cli.Server, names []string, o consu
 	} else {
 		err = c.printTopics(open, names)
 	}
-	c.warnOfFilterFailures()
+	incomplete := cmp.Or(c.reportFilterFailures(), c.skipErr)
 	switch cause := context.Cause(open); {
 	case !errors.Is(err, context.Canceled):
-		return err
+		return cmp.Or(err, incomplete)
 	case errors.Is(cause, cli.ErrOutputClosed):
 		return cause
 	case ctx.Err() != nil && o.follow:
-		return nil // Ctrl-C is the normal end
+		return incomplete // Ctrl-C is the normal end
 	}
 	return err
 }
@@ -274,6 +279,7 @@ func (c *consumer) print(ctx context.Context, src *source, afterFlush func() err
 	if c.printed == c.options.count {
 		return nil
 	}
+	src.reportsSkips = true
 	if !c.options.follow && !mayReachScreen(c.app.Stdout) { // otherwise the bar would mix with the records
 		before := c.recordsRead.Load()
 		done := func() int64 { return int64(c.recordsRead.Load() - before) }
@@ -312,10 +318,10 @@ func (a *app) getCommand() *cobra.Command {
 		Use:   "get <topic> <key>",
 		Short: "Print the latest value of a key",
 		Long: `get prints the value of the newest record with <key>. The exit code is 1 if there is no such record, or
-if it is a tombstone.
+if a tombstone has deleted the key.
 
 Because producers can use different partitioners, get searches all partitions, starting with their newest records. In
-a large topic, --partition makes the search faster.
+a large topic, --partition makes the search faster. A tombstone deletes the key only in its own partition.
 
 ` + formatHelp,
 		Example: `  zue-client get customers 17
@@ -344,16 +350,43 @@ func (a *app) get(ctx context.Context, s cli.Server, topic string, o consumeOpti
 	}
 	stopProgress := a.StartCounter("searching", "records", &c.recordsRead)
 	found, err := findLast(ctx, c, src, 1, func(r *recordtext.Record, _ int, _ uint64) recordtext.Record { return *r })
+	var survivor *recordtext.Record
+	if err == nil && len(found) > 0 && found[0].Value == nil {
+		survivor, err = c.findLiveValue(ctx, src)
+	}
 	stopProgress()
 	switch {
 	case err != nil:
 		return err
 	case len(found) == 0:
 		return fmt.Errorf("topic %q has no record with key %q", topic, o.key)
+	case survivor != nil:
+		a.Warn("%s/%d still has a value for the key, which the tombstone at offset %d of %[1]s/%[4]d does not delete",
+			topic, survivor.Partition, found[0].Offset, found[0].Partition)
+		found[0] = *survivor
 	case found[0].Value == nil:
 		return fmt.Errorf("key %q was deleted: offset %d of %s/%d is a tombstone",
 			o.key, found[0].Offset, topic, found[0].Partition)
 	}
 	_, err = c.output.Write(o.format(nil, &found[0]))
 	return cli.OutputError(err)
+}
+
+// findLiveValue returns the newest selected record of src that no tombstone has deleted, or nil. A tombstone deletes
+// only the records of its own partition, and only those whose key is encoded in the same way.
+func (c *consumer) findLiveValue(ctx context.Context, src *source) (*recordtext.Record, error) {
+	var live []recordtext.Record // oldest first
+	err := c.scan(ctx, src, false, nil, func(r *recordtext.Record, _ int, _ uint64) bool {
+		live = slices.DeleteFunc(live, func(old recordtext.Record) bool {
+			return old.Partition == r.Partition && bytes.Equal(old.Key, r.Key)
+		})
+		if r.Value != nil {
+			live = append(live, *r)
+		}
+		return true
+	})
+	if err != nil || len(live) == 0 {
+		return nil, err
+	}
+	return &live[len(live)-1], nil
 }

@@ -3,6 +3,7 @@ package records
 import (
 	"bytes"
 	"context"
+	"fmt"
 	"time"
 
 	"github.com/go-json-experiment/json/jsontext"
@@ -45,18 +46,23 @@ func (c *consumer) load(ctx context.Context, t *client.Tail) (wanted bool, err e
 	if o.filter == nil {
 		return true, nil
 	}
+	c.filtered++
 	return o.filter.Matches(r, nil)
 }
 
-// warnOfFilterFailures explains an empty output if --filter has failed on records, because a mistyped field name would
-// otherwise look as if no record matched.
-func (c *consumer) warnOfFilterFailures() {
+// reportFilterFailures explains an empty output if --filter has failed on records, because a mistyped field name would
+// otherwise look as if no record matched. It returns an error if the filter has worked on no record at all.
+func (c *consumer) reportFilterFailures() error {
 	f := c.options.filter
 	if f == nil || f.Failures == 0 || c.printed > 0 {
-		return
+		return nil
+	}
+	if f.Failures == c.filtered {
+		return fmt.Errorf("--filter failed on every record: %s", f.FirstFailure)
 	}
 	// f.Failures is not shown, because --last can examine a record twice.
 	c.app.Warn("no record matched, and --filter failed on at least one: %s", f.FirstFailure)
+	return nil
 }
 
 // decode decodes the key or value of c.record. It returns nil if data has no schema.

@@ -22,9 +22,13 @@ import (
 // source describes what consume or get still has to read: one range of offsets for each partition.
 type source struct {
 	ranges    []offsetRange
-	topics    []string        // the topics that the user has named
-	fixedEnds bool            // never extend the ranges to records that were appended later
+	topics    []string // the topics that the user has named
+	fixedEnds bool     // never extend the ranges to records that were appended later
+	// hasTiered says that the range is the whole log, from which records have moved to tiered storage.
+	hasTiered bool
 	growing   []*client.Topic // topics whose new partitions are also read, with --follow
+	// reportsSkips says that the records are printed, so that it is a failure if some are removed before they are read.
+	reportsSkips bool
 }
 
 // offsetCount returns the number of offsets in all ranges.
@@ -57,6 +61,7 @@ func (s *source) skipToEnd() {
 type offsetRange struct {
 	partition *client.Partition // nil: the whole log, with global offsets
 	from, to  uint64
+	start     uint64 // the partition's log start offset when the range was found
 	end       uint64 // the partition's end offset, including the records of open transactions
 }
 
@@ -75,10 +80,9 @@ func (c *consumer) findRanges(ctx context.Context, names []string) (*source, err
 		if err != nil {
 			return nil, err
 		}
-		if st.Bucket != nil && st.Bucket.Tier.Objects > 0 {
-			c.app.Warn("--all omits tiered records, and all others before global offset %d: name the topics instead",
-				st.Bucket.Tier.EndOffset)
-			st.FirstOffset = max(st.FirstOffset, min(st.Bucket.Tier.EndOffset, end))
+		src.hasTiered = st.Bucket != nil && st.Bucket.Tier.Objects > 0
+		if src.hasTiered {
+			st.FirstOffset = 0 // the tiered records can be anywhere, so a read from the beginning must fail
 		}
 		src.ranges = []offsetRange{{from: st.FirstOffset, to: end, end: max(end, st.EndOffset)}}
 	}
@@ -101,6 +105,9 @@ func (c *consumer) findRanges(ctx context.Context, names []string) (*source, err
 		if err := c.narrow(&src.ranges[i]); err != nil {
 			return nil, err
 		}
+	}
+	if src.hasTiered { // a search by time would pass over the tiered records
+		return src, nil
 	}
 	return src, c.applySince(ctx, src.ranges)
 }
@@ -126,6 +133,7 @@ func (c *consumer) addTopic(ctx context.Context, src *source, name string) error
 		if c.options.partitions == nil || slices.Contains(c.options.partitions, i) {
 			src.ranges = append(src.ranges, offsetRange{
 				partition: topic.Partitions()[i],
+				start:     u.First,
 				from:      u.First,
 				to:        u.End,              // the last stable offset
 				end:       u.End + u.Withheld, // includes the offsets that an open transaction hides
@@ -205,14 +213,10 @@ func (r *offsetRange) String() string {
 // tail returns an iterator over the records of src, in the order in which they were appended. With follow, it continues
 // past the ends of the ranges. It calls beforeWait whenever it is about to wait for the server.
 func (c *consumer) tail(src *source, follow bool, beforeWait func() error) *client.Tail {
-	warnOfSkipped := func(p *client.Partition, first, next uint64) {
-		why := "removed by retention or a trim"
-		if c.options.all {
-			why += ", or moved to tiered storage"
-		}
-		c.app.Warn("skipped %s of %s: %s", cli.Span("offset", first, next-1), p, why)
+	o := client.TailOptions{Cluster: c.cluster, MaxBytes: FetchBytes, Waiting: beforeWait}
+	if src.reportsSkips {
+		o.Skipped = func(p *client.Partition, first, next uint64) { c.noteSkipped(src, p, first, next) }
 	}
-	o := client.TailOptions{Cluster: c.cluster, MaxBytes: FetchBytes, Waiting: beforeWait, Skipped: warnOfSkipped}
 	if c.options.group != "" {
 		o.Wait = commitInterval // beforeWait commits the group's offsets, so it must run this often
 	}
@@ -227,6 +231,22 @@ func (c *consumer) tail(src *source, follow bool, beforeWait func() error) *clie
 		return c.client.Log().Tail(from[0].Offset, o)
 	}
 	return c.client.TailInOrder(from, o, src.growing...)
+}
+
+// noteSkipped makes the command fail because the offsets [first, next) of p were removed before it could read them.
+func (c *consumer) noteSkipped(src *source, p *client.Partition, first, next uint64) {
+	offsets := cli.Span("offset", first, next-1)
+	wasEarliest := func(r offsetRange) bool { return r.partition == p && r.start == first }
+	switch {
+	case c.options.all:
+		c.skipErr = fmt.Errorf("--all cannot read global %s, whose records were removed or have moved to tiered "+
+			"storage: name the topics instead, or add --from %d", offsets, next)
+	case slices.ContainsFunc(src.ranges, wasEarliest):
+		// Retention has merely moved the beginning before the first record was read.
+	default:
+		c.app.Warn("skipped %s of %s: removed by retention or a trim", offsets, p)
+		c.skipErr = program.ErrReported
+	}
 }
 
 // visitor is called for each record of a scan, and must not keep the pointer r. rangeIndex is the index of the record's
@@ -264,13 +284,14 @@ func (c *consumer) extendToCurrentEnds(ctx context.Context, src *source) error {
 	if err != nil {
 		return err
 	}
-	endByPartition := map[string]uint64{}
+	currentRanges := map[string]offsetRange{}
 	for _, r := range current.ranges {
-		endByPartition[r.String()] = r.to
+		currentRanges[r.String()] = r
 	}
 	for i := range src.ranges {
 		r := &src.ranges[i]
-		r.to = max(r.to, endByPartition[r.String()])
+		r.to = max(r.to, currentRanges[r.String()].to)
+		r.end = max(r.end, currentRanges[r.String()].end)
 	}
 	return nil
 }
@@ -288,6 +309,9 @@ func (c *consumer) scanOnce(
 	timerRunning := false
 	t := c.tail(src, follow, func() (err error) {
 		stallTimer.Stop()
+		if c.options.all && c.skipErr != nil { // unlike removed records, tiered ones can be read in another way
+			return c.skipErr
+		}
 		clear(c.decoder.misses)
 		if beforeWait != nil {
 			err = beforeWait()
@@ -352,20 +376,28 @@ func (c *consumer) seekLast(ctx context.Context, src *source) error {
 		rangeIndex int
 		offset     uint64
 	}
-	src.fixedEnds = true // do not extend the ranges later, because consume could then print more than --last records
+	if !c.options.follow {
+		// If compaction removes one of the records before it is printed, the scan continues to the key's newer record.
+		c.options.count = min(c.options.count, c.options.last)
+	}
 	if src.offsetCount() <= c.options.last {
 		return nil
 	}
 	locate := func(_ *recordtext.Record, rangeIndex int, offset uint64) location {
 		return location{rangeIndex, offset}
 	}
+	src.fixedEnds = true // the ranges must still contain the records that are found
 	last, err := findLast(ctx, c, src, c.options.last, locate)
+	src.fixedEnds = false
+	if err != nil || uint64(len(last)) < c.options.last {
+		return err // all records are wanted
+	}
 	// Empty all ranges, and then move each start back to the oldest record that was found in that range.
 	src.skipToEnd()
 	for _, p := range slices.Backward(last) {
 		src.ranges[p.rangeIndex].from = p.offset
 	}
-	return err
+	return nil
 }
 
 // findLast finds the newest n records of src that pass the filters. It calls extract for each, and returns the results,

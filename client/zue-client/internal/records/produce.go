@@ -62,6 +62,9 @@ func (a *app) produceCommand() *cobra.Command {
 		Long: `produce appends each line of standard input to <topic> as a record. The key determines the partition in
 the same way as in Kafka's Java client. Records without a key are spread over the partitions.
 
+A tombstone also goes to each other partition in which its key has a value, unless you name its partition or give
+--expect-offset. produce reads the topic to find these partitions. If you may not read it, all partitions get one.
+
 With --json, each line is a record in the format that "consume --json" prints. Only "value" is required, and it can be
 a string or nested JSON, as in {"value":{"order":1}}. A record keeps its partition number if <topic> has that partition.
 
@@ -94,7 +97,7 @@ it fails, it reports which lines were stored.`,
 	flags.IntVarP(&o.partition, "partition", "p", 0, "`number` of the partition (default depends on the key)")
 	flags.StringVar(&o.file, "file", "", "append this `file` as one record; - is standard input")
 	flags.BoolVar(&o.tombstone, "tombstone", false,
-		"append one record without a value, which deletes --key from a compacted topic")
+		"append a record without a value, which deletes --key from a compacted topic")
 	flags.BoolVar(&o.repartition, "repartition", false,
 		"with --json: ignore the partition numbers in the input, and partition by key")
 	flags.Uint64Var(&o.expectedOffset, "expect-offset", 0, "append only if the first record would get this `offset`")
@@ -181,6 +184,7 @@ func (a *app) produce(ctx context.Context, s cli.Server, name string, o produceO
 	if p.fixedPartition, err = p.options.onlyPartition(topic); err != nil {
 		return err
 	}
+	p.strays = p.newStrayKeys(c)
 	return p.run(ctx)
 }
 
@@ -191,6 +195,8 @@ func (o *produceOptions) onlyPartition(topic *client.Topic) (*client.Partition, 
 		return topic.Partition(o.partition)
 	case n == 1:
 		return topic.Partition(0)
+	case o.tombstone && !o.conditional:
+		return nil, nil
 	case o.key != nil && o.separator == nil:
 		return topic.PartitionFor(o.key), nil
 	case o.conditional:
@@ -227,10 +233,11 @@ func (p *producer) fill(ctx context.Context, f *filler) error {
 			return fmt.Errorf("%s: %w", o.file, err)
 		}
 		record := client.Record{Timestamp: f.now, Key: o.key, Value: value, Headers: o.headers}
-		if err := f.add(&record, p.fixedPartition, 0); err != nil {
+		err = p.addRecord(ctx, f, &recordtext.Record{Record: record, Partition: recordtext.NoPartition}, 0)
+		if err != nil && !o.tombstone {
 			return fmt.Errorf("%s: %w", o.file, err)
 		}
-		return nil
+		return err
 	}
 	limit := wire.MaxRecord
 	if o.linesAreJSON() {
@@ -246,7 +253,7 @@ func (p *producer) fill(ctx context.Context, f *filler) error {
 			err = errTooLarge
 		}
 		if err == nil {
-			err = p.addLine(f, line, size)
+			err = p.addLine(ctx, f, line, size)
 		}
 		if err != nil {
 			return fmt.Errorf("line %d: %w", f.line, err)
@@ -282,7 +289,7 @@ func (o *produceOptions) readValue(stdin io.Reader) ([]byte, error) {
 func (o *produceOptions) linesAreJSON() bool { return o.json || o.encoding.Value.Subject != "" }
 
 // addLine parses one input line into a record, and adds it to f. size is the line's length including its newline.
-func (p *producer) addLine(f *filler, line []byte, size int) (err error) {
+func (p *producer) addLine(ctx context.Context, f *filler, line []byte, size int) (err error) {
 	o := &p.options
 	r := recordtext.Record{
 		Partition: recordtext.NoPartition,
@@ -312,7 +319,23 @@ func (p *producer) addLine(f *filler, line []byte, size int) (err error) {
 	if p.usesSchemas && f.holdUntil.IsZero() {
 		f.holdUntil = time.Now().Add(schemaHoldTime)
 	}
-	return f.add(&r.Record, p.partitionOf(&r, f.line), size)
+	return p.addRecord(ctx, f, &r, size)
+}
+
+// addRecord chooses the partition for r, and adds r to f. size is the length of its input line.
+func (p *producer) addRecord(ctx context.Context, f *filler, r *recordtext.Record, size int) error {
+	to := p.partitionOf(r, f.line)
+	named := !p.options.repartition && to != nil && r.Partition == to.Index()
+	switch {
+	case p.strays == nil || r.Key == nil:
+	case r.Value != nil:
+		p.strays.note(r.Key, to)
+	case !named:
+		if err := p.copyTombstone(ctx, f, &r.Record); err != nil {
+			return err
+		}
+	}
+	return f.add(&r.Record, to, size)
 }
 
 // partitionOf chooses the partition for r, or returns nil if any partition will do. A partition that is fixed for the

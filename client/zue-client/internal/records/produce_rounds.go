@@ -150,6 +150,7 @@ type producer struct {
 	options        produceOptions
 	topic          *client.Topic
 	fixedPartition *client.Partition // the partition of all records, or nil
+	strays         *strayKeys        // finds the partitions for tombstones, in the filler's goroutine; nil: not needed
 
 	// Each warning is printed only once. These fields belong to the filler's goroutine.
 	warnedOfMismatch bool // a line names another partition than its key would get

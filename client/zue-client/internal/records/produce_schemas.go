@@ -3,6 +3,7 @@ package records
 import (
 	"cmp"
 	"context"
+	"fmt"
 
 	"github.com/spf13/cobra"
 
@@ -62,18 +63,21 @@ func (p *producer) prepareEncoding(ctx context.Context, c *client.Client) (err e
 		}
 	}
 	if o.tombstone && o.encoding.Key.Subject == "" {
-		p.warnOfEncodedKeys(ctx, c)
+		if err := p.refuseEncodedKeys(ctx, c); err != nil {
+			return err
+		}
 	}
 	o.key, err = o.encoding.EncodeKey(o.key)
 	return err
 }
 
-// warnOfEncodedKeys warns if the topic's keys have a schema. consume prints an encoded key and its JSON text alike, so
+// refuseEncodedKeys fails if the topic's keys have a schema. consume prints an encoded key and its JSON text alike, so
 // the user would otherwise believe that a tombstone for that text has deleted the key.
-func (p *producer) warnOfEncodedKeys(ctx context.Context, c *client.Client) {
+func (p *producer) refuseEncodedKeys(ctx context.Context, c *client.Client) error {
 	subject := p.topic.Name() + "-key"
-	if _, err := client.Call(p.app.Limit(ctx), c, api.GetSchemaVersion, api.VersionQuery{Subject: subject}); err == nil {
-		p.app.Warn("the tombstone's key is plain text, so it does not delete a key that was encoded with a schema: "+
-			"to delete that key, add --key-subject %s", subject)
+	if _, err := client.Call(p.app.Limit(ctx), c, api.GetSchemaVersion, api.VersionQuery{Subject: subject}); err != nil {
+		return nil // a server that is down also fails the append
 	}
+	return fmt.Errorf("the topic's keys have a schema, so a tombstone with a plain key would delete nothing: "+
+		`add --key-subject %s, or send {"key":"...","value":null} with --json if the key is plain`, subject)
 }
