@@ -55,7 +55,9 @@ func TestSchemaCommands(t *testing.T) {
 	t.Parallel()
 	n := startRegistryNode(t)
 	first, second := recordWith("Money", "int"), recordWith("Money", "long")
-	require.Contains(t, n.run(exitOK, first, "schema check money -"), "has no version to compare with")
+	require.Contains(t, n.run(exitFailed, first, "schema check money -"), "has no version to compare with")
+	require.NotContains(t, n.run(exitFailed, first, "schema check money - -J"), `"compatible"`)
+	require.Equal(t, "valid as the first version of money\n", n.run(exitOK, first, "schema check money - --allow-new"))
 	require.Equal(t, "registered as version 1 of money, with id 1\n", n.register("money", first))
 	shown := runOn(t, n.port)("", "schema show money").stdout
 	require.Equal(t, "already registered as version 1 of money, with id 1\n", n.register("money", shown))

@@ -49,9 +49,12 @@ func (a *app) checkCommand() *cobra.Command {
 		Use:   "check <subject> {<file> | -}",
 		Short: "Check whether a schema is compatible with a subject",
 		Long: `check compares a schema with the versions of a subject as "schema register" does, but changes nothing.
-The exit code is 1 if the schema is invalid or incompatible.`,
-		Example: `  zue-client schema check orders-value order.avsc`,
+The exit code is 1 if the schema is invalid or incompatible. It is also 1 if the subject has no version, because its
+name may be misspelled, unless you add --allow-new.`,
+		Example: `  zue-client schema check orders-value order.avsc
+  zue-client schema check refunds-value refund.avsc --allow-new`,
 	}
+	allowNew := cmd.Flags().Bool("allow-new", false, "accept a subject that has no version yet")
 	return a.withSchema(cmd, func(ctx context.Context, s cli.Server, r api.Registration) error {
 		r.DryRun = true
 		result, err := call(ctx, a, s, api.RegisterSchema, r)
@@ -61,12 +64,17 @@ The exit code is 1 if the schema is invalid or incompatible.`,
 		problems := append([]api.Incompatibility{}, result.Incompatibilities...) // [] instead of null in JSON
 		verdict := map[string]any{"compatible": len(problems) == 0, "incompatibilities": problems}
 		if len(problems) == 0 {
-			// A misspelled subject would otherwise pass each check unnoticed.
 			_, err := call(ctx, a, s, api.GetSchemaVersion, api.VersionQuery{Subject: r.Subject})
-			if cli.IsCode(err, wire.CodeUnknownSchema) {
-				a.Warn("subject %s has no version to compare with", r.Subject)
+			switch {
+			case err == nil:
+				return a.Print("compatible with "+r.Subject+"\n", verdict)
+			case !cli.IsCode(err, wire.CodeUnknownSchema):
+				return err
+			case *allowNew:
+				return a.Print("valid as the first version of "+r.Subject+"\n", verdict)
 			}
-			return a.Print("compatible with "+r.Subject+"\n", verdict)
+			return fmt.Errorf(`subject %s has no version to compare with: see "zue-client schema list" for the names, `+
+				"or add --allow-new if the subject is new", r.Subject)
 		}
 		text := "not compatible with " + r.Subject + ":\n"
 		for _, p := range problems {
