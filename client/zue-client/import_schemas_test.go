@@ -258,3 +258,43 @@ func TestImportNoticesForgottenOrWrongRegistry(t *testing.T) {
 	target.ok(finishQuickly + from + registry)
 	require.Equal(t, "5\n", target.ok("consume orders"))
 }
+
+// The registry of a staging cluster has the same subjects as the right one, but other schemas under their ids.
+func TestImportRefusesRegistryThatDoesNotFitTheRecords(t *testing.T) {
+	t.Parallel()
+	source, target, from, registry := startSchemaImport(t)
+	from += " --topics orders"
+	source.register("orders-value", recordWith("Order", "int"))
+	source.register("orders-value", recordWith("Order", "long"))
+	source.run(exitOK, `{"n":5}`, "produce orders --value-subject orders-value --value-version 1")
+	source.run(exitOK, strings.Repeat(`{"n":6}`+"\n", 100), "produce orders --value-subject orders-value")
+	staging := func(schemas ...string) string { // pairs of a subject and a type
+		n := startRegistryNode(t)
+		n.ok("schema alter --compatibility NONE")
+		for i := 0; i < len(schemas); i += 2 {
+			n.register(schemas[i], recordWith("Order", schemas[i+1]))
+		}
+		return " --from-registry http://" + n.address()
+	}
+	otherType := staging("orders-value", "int", "orders-value", "string")
+	for wrong, want := range map[string]string{
+		otherType: "do not match the schema with id 2",
+		staging("orders-value", "int", "users-value", "long"): "id 2, which belongs to subject users-value",
+		staging("orders-value", "int"):                        "id 2, which the registry does not have",
+	} {
+		for _, command := range []string{"import plan", "import run", finishQuickly} {
+			target.fails(command+from+wrong, want)
+		}
+	}
+	require.Empty(t, target.ok("schema list --deleted -J"), "the ids are still free")
+
+	other := startRegistryNode(t)
+	other.ok("import run --allow-undecodable" + from + otherType)
+	other.fails(finishQuickly+from+otherType, "do not match")
+	other.ok(finishQuickly + " --allow-undecodable" + from + otherType)
+
+	target.ok(finishQuickly + from + " --skip-schemas")
+	target.fails(finishQuickly+from+otherType, "do not match")
+	target.ok(finishQuickly + from + registry)
+	require.Equal(t, `{"n":6}`+"\n", target.ok("consume orders --last 1"))
+}

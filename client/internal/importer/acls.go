@@ -223,6 +223,19 @@ func (im *Importer) acls(ctx context.Context, s *snapshot) (aclPlan, error) {
 	return p, nil
 }
 
+// checkACLs fails if ACLs are skipped, and no allow ACL remains. Zue would then admit either everyone, if it has no
+// users, or none of the source's clients.
+func (im *Importer) checkACLs(ctx context.Context, s *snapshot) error {
+	p, err := im.acls(ctx, s)
+	if err != nil || len(p.skipped) == 0 || len(p.allows) > 0 {
+		return err
+	}
+	for _, line := range p.skipped {
+		im.warn("cannot copy " + line)
+	}
+	return errors.New("the clients would not have the same permissions in Zue: see above, or add --allow-missing-acls")
+}
+
 // copyACLs creates the source's ACLs in Zue, and returns how many it has created. It warns about each ACL that it
 // skips.
 func (im *Importer) copyACLs(ctx context.Context, s *snapshot) (copied int, err error) {

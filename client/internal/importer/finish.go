@@ -24,6 +24,8 @@ type FinishOptions struct {
 	AllowMembers bool
 	// AllowExpired finishes even if Zue's retention will then remove records that a group has not read.
 	AllowExpired bool
+	// AllowMissingACLs finishes even if the source may have ACLs, but none that allows anything can be copied.
+	AllowMissingACLs bool
 	// SkipGroups has groups whose offsets are not copied.
 	SkipGroups []string
 }
@@ -60,8 +62,14 @@ func (im *Importer) Finish(ctx context.Context, o FinishOptions) (*Finished, err
 	if len(first.topics) == 0 {
 		// An earlier call has finished all topics. Check that nobody has written to the source since, and copy the
 		// schemas, in case that call had no registry.
-		im.warnOfGrowth(ctx, first.finished)
-		return &Finished{Others: first.unselected}, im.finishSchemas(ctx, first)
+		grown := im.checkNoGrowth(ctx, first.finished)
+		err := im.finishSchemas(ctx, first, im.takeSamples(ctx, first.finished))
+		return &Finished{Others: first.unselected}, cmp.Or(err, grown)
+	}
+	if !o.AllowMissingACLs {
+		if err := im.checkACLs(ctx, first); err != nil {
+			return nil, err
+		}
 	}
 	if err := im.Run(ctx, RunOptions{skipAllGroups: true}); err != nil {
 		return nil, err
@@ -93,7 +101,7 @@ func (im *Importer) Finish(ctx context.Context, o FinishOptions) (*Finished, err
 	if err := im.settleProvisional(ctx, s.topics, skipped); err != nil {
 		return nil, err
 	}
-	if err := im.finishSchemas(ctx, s); err != nil {
+	if err := im.finishSchemas(ctx, s, nil); err != nil {
 		return nil, err
 	}
 	return done, im.finishTopics(ctx, checked)
@@ -233,18 +241,19 @@ func (im *Importer) compareWhole(ctx context.Context, p *partition) error {
 	}
 }
 
-// warnOfGrowth warns about partitions that are longer in the source than in Zue although their import is finished,
-// which means that a producer has kept writing to the source.
-func (im *Importer) warnOfGrowth(ctx context.Context, finished []*topic) {
+// checkNoGrowth fails if partitions are longer in the source than in Zue although their import is finished, which means
+// that a producer has kept writing to the source. It warns about each of them.
+func (im *Importer) checkNoGrowth(ctx context.Context, finished []*topic) (err error) {
 	for _, t := range finished {
 		im.source.listOffsets(ctx, t.partitions)
 		for i, p := range t.partitions[:min(len(t.partitions), len(t.zue.Partitions))] {
 			if end := t.zue.Partitions[i].LastStableOffset; p.err == nil && uint64(p.highWatermark) > end {
-				im.warn(fmt.Sprintf("%s ends at offset %d in the source, but at %d in Zue: "+
-					"a producer has written to the source after the finish", p, p.highWatermark, end))
+				im.warn(fmt.Sprintf("%s ends at offset %d in the source, but at %d in Zue", p, p.highWatermark, end))
+				err = errors.New("a producer has written to the source after the finish, and Zue is missing these records")
 			}
 		}
 	}
+	return err
 }
 
 // copyMetadata copies the latest settings of the topics, the offsets of groups, and the ACLs.

@@ -101,7 +101,7 @@ func TestFinishRefusesCopyThatItHasNotCompared(t *testing.T) {
 
 func TestRefusedFinishOpensNoTopic(t *testing.T) {
 	m := beginMove(t)
-	topics, err := m.finish(&interruption{key: kmsg.DescribeACLs, n: 1, do: func() {
+	topics, err := m.finish(&interruption{key: kmsg.DescribeACLs, n: 2, do: func() {
 		assert.NoError(t, m.zue.AbortImports(t.Context(), map[string]uint32{"b": 0}))
 	}})
 	require.ErrorContains(t, err, "has changed the copy of topic b")

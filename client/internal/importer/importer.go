@@ -46,6 +46,8 @@ type Options struct {
 	ExcludeSubjects *regexp.Regexp
 	// SkipSchemas confirms that Registry is nil on purpose.
 	SkipSchemas bool
+	// AllowUndecodable confirms that Registry is the right one, even if records do not fit its schemas.
+	AllowUndecodable bool
 
 	Selection Selection
 	// BytesPerSecond limits the rate at which records are read from the source; 0 means no limit.

@@ -57,9 +57,13 @@ func (im *Importer) planSchemas(ctx context.Context, s *snapshot, plan *Plan) er
 		plan.Left = append(plan.Left, "schemas: if the source has a schema registry, name it with --from-registry")
 		return nil
 	}
+	sampled := im.takeSamples(ctx, s.topics)
 	d, err := im.compareSchemas(ctx)
 	if err != nil {
 		return err
+	}
+	if misfits := d.misfits(sampled); len(misfits) > 0 {
+		plan.Refused = slices.Concat(plan.Refused, misfits, []string{misfitAdvice})
 	}
 	_, notes, err := im.compareSchemaSettings(ctx, d)
 	plan.Schemas = &PlannedSchemas{Subjects: len(d.subjects), Versions: len(d.source), Missing: len(d.missing)}
@@ -77,7 +81,12 @@ func (im *Importer) followSchemas(ctx context.Context, s *snapshot) error {
 	if im.opts.Registry == nil || len(s.topics) == 0 || start.Before(im.schemaChecks.dueAt) {
 		return nil
 	}
-	d, err := im.copySchemas(ctx)
+	var sampled []samples
+	if im.schemaChecks.dueAt.IsZero() { // this also serves Finish, which begins with a Run
+		sampled = im.takeSamples(ctx, s.topics)
+		start = time.Now()
+	}
+	d, err := im.copySchemas(ctx, sampled)
 	if err != nil {
 		return err
 	}
@@ -92,8 +101,8 @@ func (im *Importer) followSchemas(ctx context.Context, s *snapshot) error {
 }
 
 // copySchemas brings Zue's registry up to date, and leaves it in the mode IMPORT if there was something to do. It
-// changes nothing if the comparison finds a version that Zue cannot have.
-func (im *Importer) copySchemas(ctx context.Context) (*schemaDiff, error) {
+// changes nothing if the comparison finds a version that Zue cannot have, or if the samples do not fit the schemas.
+func (im *Importer) copySchemas(ctx context.Context, sampled []samples) (*schemaDiff, error) {
 	d, err := im.compareSchemas(ctx)
 	if err == nil && len(d.refused) > 0 {
 		// Reading a registry is not atomic, so a new schema can refer to a version that the first reading has missed.
@@ -107,6 +116,12 @@ func (im *Importer) copySchemas(ctx context.Context) (*schemaDiff, error) {
 	}
 	if len(d.refused) > 0 {
 		return nil, fmt.Errorf("%w: see above; to leave subjects out, use --exclude-subjects", errSchemas)
+	}
+	if misfits := d.misfits(sampled); len(misfits) > 0 {
+		for _, message := range misfits {
+			im.warn(message)
+		}
+		return nil, fmt.Errorf("%w: %s", errSchemas, misfitAdvice)
 	}
 	if d.upToDate() {
 		return d, nil
@@ -247,9 +262,9 @@ func dropKept(wanted *api.SchemaSettings, kept api.SchemaSettings) (differences 
 }
 
 // finishSchemas copies the last schemas and the settings, and ends the mode IMPORT. s has the topics to finish.
-func (im *Importer) finishSchemas(ctx context.Context, s *snapshot) error {
+func (im *Importer) finishSchemas(ctx context.Context, s *snapshot, sampled []samples) error {
 	if im.opts.Registry != nil {
-		d, err := im.copySchemas(ctx)
+		d, err := im.copySchemas(ctx, sampled)
 		if err != nil {
 			return err
 		}

@@ -23,7 +23,7 @@ type schemaChecks struct {
 // checkSamples notices a forgotten or a wrong registry by the first value of each topic. After either mistake, Zue
 // would give the records' ids to other schemas, which cannot be undone. The error then wraps errSchemas.
 func (im *Importer) checkSamples(ctx context.Context, s *snapshot) error {
-	if im.opts.SkipSchemas || im.schemaChecks.registryFits {
+	if im.opts.SkipSchemas || im.opts.AllowUndecodable || im.schemaChecks.registryFits {
 		return nil
 	}
 	var mismatch error
@@ -47,8 +47,8 @@ func (im *Importer) checkSamples(ctx context.Context, s *snapshot) error {
 			return nil
 		}
 		mismatch = fmt.Errorf("%w: the first value of topic %s has the schema id %d, which the registry does not have "+
-			`for any topic of the source: check --from-registry; if it is right, import with --skip-schemas, and then `+
-			`repeat "import finish" with --from-registry`, errSchemas, t.name, id)
+			`for any topic of the source: check --from-registry; if it is right, add --allow-undecodable`,
+			errSchemas, t.name, id)
 	}
 	return mismatch
 }
@@ -61,7 +61,6 @@ func (s *snapshot) mayUseSubject(subject string) bool {
 
 // sampleID returns the schema id of a topic's first value, or 0 if there is none.
 func (im *Importer) sampleID(ctx context.Context, t *topic) int32 {
-	hasRecords := func(p *sourcePartition) bool { return p.err == nil && p.lastStable > p.logStart }
 	i := slices.IndexFunc(t.partitions, hasRecords)
 	if id, sampled := im.schemaChecks.sampledIDs[t.name]; sampled || i < 0 {
 		return id
@@ -71,12 +70,19 @@ func (im *Importer) sampleID(ctx context.Context, t *topic) int32 {
 	if err != nil || first == nil {
 		return 0 // copying the records reports the error
 	}
+	im.schemaChecks.sampledIDs[t.name] = likelyID(first.Value)
+	return likelyID(first.Value)
+}
+
+func hasRecords(p *sourcePartition) bool { return p.err == nil && p.lastStable > p.logStart }
+
+// likelyID returns the schema id of a value, or 0 if it may have none.
+func likelyID(value []byte) int32 {
 	// Kafka's 8-byte integers also begin with a zero byte, and so do some random values.
 	const integerBytes, maxLikelyID = 8, 1 << 24
-	id, _, framed := schema.Split(first.Value)
-	if !framed || len(first.Value) == integerBytes || id > maxLikelyID {
-		id = 0
+	id, _, framed := schema.Split(value)
+	if !framed || len(value) == integerBytes || id > maxLikelyID {
+		return 0
 	}
-	im.schemaChecks.sampledIDs[t.name] = id
 	return id
 }

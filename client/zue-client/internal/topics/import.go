@@ -283,7 +283,8 @@ func (a *app) importFinishCommand() *cobra.Command {
 Zue record by record. It then copies the committed offsets and the ACLs, and lets clients append to the topics.
 
 finish refuses to proceed if the source still receives records, has an open transaction, or has an active group that
-has not caught up. It also refuses if Zue's retention would remove records that a group has not read.
+has not caught up. It also refuses if Zue's retention would remove records that a group has not read, or if sampled
+records do not fit the schemas of --from-registry.
 
 Without --topics and --exclude, finish applies to all topics that are being imported. If "import run" was also used
 without these flags, finish includes the topics that have been created in the source since.
@@ -299,6 +300,8 @@ copied, and lists what it could not check. It needs no flags for the source, and
 		"also copy groups that still consume from the source; they can get records twice")
 	cmd.Flags().BoolVar(&o.AllowExpired, "allow-expired", false,
 		"finish even if retention will then remove records that a group has not read")
+	cmd.Flags().BoolVar(&o.AllowMissingACLs, "allow-missing-acls", false,
+		"finish even if the source's ACLs cannot be copied, for example because Zue has no users")
 	addSkipGroup(cmd, &o.SkipGroups)
 	f.addRate(cmd)
 	a.withImporter(cmd, &f, func(ctx context.Context, im *importer.Importer) error {

@@ -22,7 +22,7 @@ import (
 type registrySource struct {
 	cli.Profile
 	url, tokenFile, exclude string
-	skip                    bool
+	skip, allowUndecodable  bool
 }
 
 func (s *registrySource) flags(f *pflag.FlagSet) {
@@ -36,13 +36,16 @@ func (s *registrySource) flags(f *pflag.FlagSet) {
 	f.StringVar(&s.tokenFile, "from-registry-token-file", "", "`file` with a bearer token for the registry")
 	f.StringVar(&s.exclude, "exclude-subjects", "", "skip subjects whose whole name matches this regular `expression`")
 	f.BoolVar(&s.skip, "skip-schemas", false, "import without --from-registry although Zue has schemas")
+	f.BoolVar(&s.allowUndecodable, "allow-undecodable", false,
+		"copy the schemas of --from-registry even if sampled records do not fit them")
 }
 
 // check returns a usage error if the flags are incomplete or contradict each other.
 func (s *registrySource) check() error {
 	u, err := url.Parse(s.url)
 	switch {
-	case s.url == "" && s.CAFile+s.CertFile+s.CertKeyFile+s.User+s.PasswordFile+s.tokenFile+s.exclude != "":
+	case s.url == "" && s.CAFile+s.CertFile+s.CertKeyFile+s.User+s.PasswordFile+s.tokenFile+s.exclude != "",
+		s.url == "" && s.allowUndecodable:
 		return program.Usagef("missing: --from-registry")
 	case s.url == "":
 		return nil
@@ -62,7 +65,7 @@ func (s *registrySource) check() error {
 
 // configure sets the options about schemas. The registry's client uses transport.
 func (s *registrySource) configure(ctx context.Context, o *importer.Options, transport *http.Transport) (err error) {
-	o.SkipSchemas = s.skip
+	o.SkipSchemas, o.AllowUndecodable = s.skip, s.allowUndecodable
 	if err := s.check(); err != nil || s.url == "" {
 		return err
 	}
