@@ -84,6 +84,7 @@ type Broker struct {
 	schemas    *registry.Store
 	parser     *registry.Parser
 	directState
+	topicGuards
 
 	// damageCount is the number of damaged ranges that the last scrub found in segment files. It is at least 1 if a
 	// read has found damage since.
@@ -93,8 +94,13 @@ type Broker struct {
 	refusals    refusals                    // counts the batches that were refused for their contents
 	imports     atomic.Pointer[importCount] // caches the number of topics that are being imported
 	outages     outages                     // counts the appends that failed through the server's fault
-	deleting    sync.RWMutex                // locked to delete topics; BlockTopicDeletions read-locks it to prevent that
 	tasks       sync.WaitGroup              // the goroutines that scrub the log, report outages and watch backups
+}
+
+// topicGuards is the part of a [Broker] that holds back changes of topics.
+type topicGuards struct {
+	deleting sync.RWMutex  // locked to delete topics; BlockTopicDeletions read-locks it to prevent that
+	refused  refusedTopics // the topics that must not be created automatically
 }
 
 // directState is the part of a [Broker] that serves direct topics.

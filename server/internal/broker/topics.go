@@ -192,6 +192,8 @@ type Change struct {
 	// ProtocolErr is an error that the protocol handler has found, such as an invalid replication factor. As in Kafka,
 	// the broker reports it only if the topic's name and settings are valid.
 	ProtocolErr error
+	// Automatic marks the creation of a topic that a client merely uses. It is the same in all changes of a request.
+	Automatic bool
 
 	// Err is why the change was refused, or why its outcome is unknown. If the caller sets it, the broker skips the
 	// change.
@@ -255,7 +257,11 @@ func (c *Caller) ChangeTopics(changes []Change, dryRun bool) error {
 		}
 		var checked catalog.Change
 		checked, ch.Err = c.checkChange(ch)
+		if ch.Op == api.CreateTopic && !dryRun && errors.Is(ch.Err, errcode.InvalidSetting) {
+			c.broker.refused.add(ch.Name)
+		}
 		if ch.Err == nil {
+			request.Automatic = ch.Automatic && c.broker.catalog.Level() >= catalog.SafeDefaultsLevel
 			pending = append(pending, ch)
 			request.Changes = append(request.Changes, checked)
 		}
@@ -386,6 +392,8 @@ func (c *Caller) changeWithinLimits(request topicChanges) (refused []*errcode.Er
 type topicChanges struct {
 	Changes               []catalog.Change
 	DryRun, Administrator bool
+	// Automatic says that the changes create topics which a client merely uses. It needs [catalog.SafeDefaultsLevel].
+	Automatic bool `json:",omitempty"`
 }
 
 // addsPartitions reports whether any of the changes asks for new partitions.
@@ -424,7 +432,7 @@ func (c *Caller) commitTopics(request topicChanges) (refused []*errcode.Error, e
 	}
 	var errs []error
 	if !request.DryRun {
-		errs, err = c.appendAuditedChanges(request)
+		errs, err = c.appendUnlessRefused(request)
 	} else if _, err = b.readIndex(b.Limits.Stopping); err == nil {
 		errs = b.catalog.Check(request.Changes)
 	}
@@ -438,6 +446,34 @@ func (c *Caller) commitTopics(request topicChanges) (refused []*errcode.Error, e
 		}
 	}
 	return refused, err
+}
+
+// appendUnlessRefused is like appendAuditedChanges, but does not automatically create a topic in [refusedTopics].
+func (c *Caller) appendUnlessRefused(request topicChanges) ([]error, error) {
+	all := request.Changes
+	errs := make([]error, len(all))
+	var positions []int // in all, of the changes that remain
+	request.Changes = nil
+	for i, ch := range all {
+		if request.Automatic {
+			errs[i] = c.broker.refused.check(ch.Name)
+		}
+		if errs[i] == nil {
+			positions = append(positions, i)
+			request.Changes = append(request.Changes, ch)
+		}
+	}
+	if len(positions) == 0 {
+		return errs, nil
+	}
+	results, err := c.appendAuditedChanges(request)
+	for k, result := range results {
+		errs[positions[k]] = result
+		if result == nil {
+			c.broker.refused.remove(request.Changes[k].Name)
+		}
+	}
+	return errs, err
 }
 
 // appendAuditedChanges commits topic changes after their audit records. It returns nil or an error for each change.

@@ -20,7 +20,8 @@ import (
 //   - The cluster's leader is reported as the leader of every partition, and as the controller. Only the
 //     partitions of direct topics are divided among the nodes: see homes.go.
 //   - Missing topics are created if both client and server allow auto-creation and the user has the create permission.
-//     The same response already describes them.
+//     The same response already describes them. Unlike in Kafka, a topic is not created if CreateTopics has just
+//     refused its settings.
 //   - If librdkafka sends version 13 and names topics, the response also lists the nodes that are down, because its
 //     transactional producer hangs forever when its group's coordinator disappears from the list
 //     (confluentinc/librdkafka#5511). Its calls that contact every node name no topics, so they are not affected.
@@ -246,7 +247,8 @@ func autoCreate(c *broker.Caller, names []string, partitions int) map[string]err
 	for _, name := range names {
 		_, err := c.Topic(name)
 		if errors.Is(err, errcode.UnknownTopic) && !wire.ReservedTopic(name) && len(changes) < api.MaxTopics {
-			changes = append(changes, broker.Change{Op: api.CreateTopic, Name: name, Partitions: uint32(partitions)})
+			changes = append(changes,
+				broker.Change{Op: api.CreateTopic, Name: name, Partitions: uint32(partitions), Automatic: true})
 		}
 	}
 	const dryRun = false
