@@ -132,8 +132,12 @@ func (s transactionServer) requireReadable(topic string, values ...string) {
 	}
 	require.Equal(t, ok(want), consumed)
 	target := startTransactionServer(t)
-	copied := target.run("topic copy", topic, "--from", "127.0.0.1:"+s.port, "--as", "copy")
+	args := []string{topic, "--from", "127.0.0.1:" + s.port, "--as", "copy"}
+	copied := target.run("topic copy", args...)
 	if st.Transactions.Open > 0 {
+		require.Equal(t, exitFailed, copied.code)
+		require.Contains(t, copied.stderr, "nothing was copied: an open transaction holds back")
+		copied = target.run("topic copy", append(args, "--allow-incomplete")...)
 		require.Regexp(t, `^(zue-client: an open transaction holds back .*: they were not copied\n)+$`, copied.stderr)
 		copied.stderr = ""
 	}

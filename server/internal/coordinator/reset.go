@@ -122,6 +122,10 @@ func (c *Coordinator) planReset(caller *broker.Caller, r *api.Reset, base progre
 		if err != nil {
 			return nil, err
 		}
+		if named := r.Topic != "" || len(r.Topics) > 0; named && len(selected) == 0 {
+			return nil, errcode.New(errcode.Contradiction,
+				"there is no offset for these partitions of topic %q to start from", name)
+		}
 		if len(offsets)+len(selected) > api.MaxGroupOffsets {
 			return nil, errcode.New(errcode.InvalidPartitions,
 				"a reset can have at most %d partitions: name fewer topics", api.MaxGroupOffsets)

@@ -36,11 +36,6 @@ func (a *app) describeGroup(ctx context.Context, c *client.Client, args []string
 	if g.Hidden > 0 || slices.ContainsFunc(g.Members, readsHidden) {
 		a.Warn("group %q uses a topic that the user may not describe: %s", g.Name, cli.HintPermissions)
 	}
-	if g.Truncated {
-		a.Warn("the description is incomplete: the server shows at most %d members, and %d each of offsets, "+
-			"assigned partitions and subscribed topics",
-			api.MaxGroupMembers, api.MaxGroupOffsets)
-	}
 	var text cli.Table
 	if g.Type == api.ShareGroup {
 		addQueues(&text, &g)
@@ -53,10 +48,15 @@ func (a *app) describeGroup(ctx context.Context, c *client.Client, args []string
 	if len(settings) > 0 {
 		text.Add("\nsettings: %s", cli.FormatSettings(settings))
 	}
-	return a.Print(text.String(), struct {
+	err = a.Print(text.String(), struct {
 		api.Group
 		Settings client.Settings `json:"settings"`
 	}{g, settings})
+	if err == nil && g.Truncated {
+		return fmt.Errorf("the description is incomplete: the server shows at most %d members, and %d each of offsets, "+
+			"assigned partitions and subscribed topics", api.MaxGroupMembers, api.MaxGroupOffsets)
+	}
+	return err
 }
 
 // groupPartition is a partition in the output of describe. If the group has committed no offset, Committed and End are

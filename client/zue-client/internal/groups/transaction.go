@@ -83,9 +83,6 @@ func (a *app) listTransactions(ctx context.Context, c *client.Client) error {
 	if err != nil {
 		return err
 	}
-	if omitted := list.Count - len(list.Transactions); omitted > 0 {
-		a.Warn("the list is too long, and leaves out %s", units.Count(omitted, "younger transaction"))
-	}
 	var t cli.Table
 	var items []any
 	t.Add("id\tage\ttimeout\tpartitions")
@@ -107,5 +104,9 @@ func (a *app) listTransactions(ctx context.Context, c *client.Client) error {
 			cli.Printable(open.ID), units.Duration(age.Round(time.Second)), units.Duration(timeout),
 			cli.Printable(strings.Join(names, " ")))
 	}
-	return a.PrintList(t.String(), items)
+	err = a.PrintList(t.String(), items)
+	if omitted := list.Count - len(list.Transactions); err == nil && omitted > 0 {
+		return fmt.Errorf("the list is too long, and leaves out %s", units.Count(omitted, "younger transaction"))
+	}
+	return err
 }

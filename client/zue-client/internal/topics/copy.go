@@ -25,11 +25,12 @@ import (
 
 // copyOptions are the flags of "topic copy".
 type copyOptions struct {
-	from, as     string
-	groups       bool
-	skipGroups   []string
-	allowExpired bool
-	skipSchemas  bool
+	from, as        string
+	groups          bool
+	skipGroups      []string
+	allowExpired    bool
+	skipSchemas     bool
+	allowIncomplete bool
 }
 
 func (a *app) copyTopicCommand() *cobra.Command {
@@ -41,7 +42,7 @@ func (a *app) copyTopicCommand() *cobra.Command {
 You must be an administrator. ACLs are not copied: those that match the copy's name decide who may read it.
 
 Records keep their partition, offset, key, value, headers, timestamp and compression. Like imported records, they
-expire according to their timestamps. If a transaction is open, the copy ends before it, and a warning is printed.
+expire according to their timestamps. copy refuses to work while an open transaction holds back records.
 
 With --groups, the committed offsets are copied too, so that each consumer group continues at the same record. These
 groups must have no members in the target cluster.`,
@@ -68,6 +69,8 @@ groups must have no members in the target cluster.`,
 		"do not copy the offsets of this `group`; can be repeated")
 	cmd.Flags().BoolVar(&o.allowExpired, "allow-expired", false,
 		"copy the topic even if its retention will remove records at once")
+	cmd.Flags().BoolVar(&o.allowIncomplete, "allow-incomplete", false,
+		"copy the topic even if a transaction is open, and end the copy before it")
 	cmd.Flags().BoolVar(&o.skipSchemas, "skip-schemas", false,
 		"copy the topic even if the target does not have the schemas of its records under the same ids")
 	return cmd
@@ -141,6 +144,9 @@ func (c *topicCopy) begin(ctx context.Context, name string) (err error) {
 	}
 	if c.bounds, err = cli.CurrentUsage(ctx, c.source, c.original); err != nil {
 		return err
+	}
+	if withheld := withheldOffsets(c.bounds); len(withheld) > 0 && !c.allowIncomplete {
+		return fmt.Errorf("nothing was copied: %s: wait for its end, or add --allow-incomplete", withheld[0])
 	}
 	settings, err := allSettings(ctx, c.original)
 	if err != nil {
