@@ -144,13 +144,14 @@ func TestValues(t *testing.T) {
 	for values, want := range map[string]string{
 		"replicas=2": "replicas", "replicaCount=3": "replicaCount", "external.firstPort=30001": "firstPort",
 		"join=4,existingSecret=zue": "multiple of 10", "join=10": "existingSecret",
-		"external.enabled=true,external.host=any.example":  "only on the pod",
-		"external.enabled=true,external.type=LoadBalancer": "external.host", "admin=root,serviceMonitor.enabled=true": "must authenticate over TLS",
+		"external.enabled=true": "without users",
+		"admin=root,external.enabled=true,external.host=any.example":  "only on the pod",
+		"admin=root,external.enabled=true,external.type=LoadBalancer": "external.host", "admin=root,serviceMonitor.enabled=true": "must authenticate over TLS",
 	} {
 		_, err := render(values)
 		require.ErrorContains(t, err, want)
 	}
-	out, err := render("external.enabled=true")
+	out, err := render("external.enabled=true,external.usersExist=true")
 	require.NoError(t, err)
 	require.Contains(t, out, "externalTrafficPolicy: Local", "ACLs for hosts need the addresses of clients")
 	out, err = render("serviceMonitor.enabled=true,env.ZUE_RETENTION_SIZE=1000000000,bucketSecret=s3")

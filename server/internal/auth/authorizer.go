@@ -71,6 +71,8 @@ func (s *Store) authorizeByTable(ctx context.Context, id *Identity) Authorizer {
 	switch {
 	case err != nil:
 		return deny(err)
+	case !s.authRequired.Load() && id.isAnonymous() && id.Public:
+		return deny(ErrPublicClient)
 	case !s.authRequired.Load() && id.isAnonymous():
 		// The cluster has no users, so everyone may do everything.
 		return All

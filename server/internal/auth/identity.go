@@ -22,6 +22,11 @@ var (
 	ErrAuthExpired = errcode.New(errcode.Unauthenticated, "authentication has expired: authenticate again")
 )
 
+// ErrPublicClient is the error for an anonymous client that is [Identity.Public].
+var ErrPublicClient = errcode.New(errcode.Unauthenticated,
+	`this cluster has no users, so it refuses clients from public addresses: add a user with "zue-client user add", `+
+		"or start the servers with --allow-anonymous")
+
 // ErrReconnect replaces ErrNoAuth for a client that presented its certificate while this node's list of users may have
 // been outdated. The protocol must close the connection, so that the certificate is checked in a new handshake.
 var ErrReconnect = errcode.New(errcode.Overloaded,
@@ -38,6 +43,8 @@ type Identity struct {
 	Unchecked  bool             // anonymous, but presented a certificate while the node may have lacked users
 	// CertificateErr says why the certificate of an anonymous client was not accepted.
 	CertificateErr error `json:"-"`
+	// Public says that the client's address is not one from which a cluster without users serves anonymous clients.
+	Public bool `json:"-"`
 
 	// Alias is the other name in the client's certificate: the whole subject if Name is the common name, and the other
 	// way round. A deny ACL for either name must stop the client.

@@ -208,6 +208,7 @@ func (c *Conn) ClearIdentity() {
 
 // setIdentity sets the connection's identity, and the user or address that its memory is charged to.
 func (c *Conn) setIdentity(id auth.Identity, quotaOwner string) {
+	id.Public = c.Identity.Public
 	c.Identity = id
 	graceLeft := throttleGrace
 	c.Meter.ExtendAuth = func(d time.Duration) { extendAuth(c, d, &graceLeft) }

@@ -91,6 +91,9 @@ func newConn(s *Server, socket net.Conn) *Conn {
 
 // run finds the protocol of a new connection, and passes the connection to it.
 func (c *Conn) run() {
+	if neighborhood := c.server.Neighborhood; neighborhood != nil && !c.server.Users.AuthRequired() {
+		c.Identity.Public = !neighborhood.contains(c.RemoteAddr())
+	}
 	p, err := c.detectProtocol()
 	switch {
 	case c.beyondLimit && (err != nil || !p.Unlimited):

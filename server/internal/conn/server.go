@@ -50,7 +50,7 @@ type Protocol struct {
 	Unlimited bool
 }
 
-// Options configure a [Server]. All fields but SSO are required.
+// Options configure a [Server]. All fields but SSO and Neighborhood are required.
 type Options struct {
 	// Protocols are tried in order. The last one gets every connection that no other has recognized.
 	Protocols []Protocol
@@ -63,6 +63,8 @@ type Options struct {
 	Users       *auth.Store
 	SSO         *oidc.Provider // nil without single sign-on
 	Audit       *audit.Tally
+	// Neighborhood limits the addresses of anonymous clients while the cluster has no users, unless it is nil.
+	Neighborhood *Neighborhood
 	// Alone reports whether the server is the only node of its cluster.
 	Alone  func() bool
 	Logger *slog.Logger
@@ -270,6 +272,9 @@ func (s *Server) count() int {
 func (s *Server) Admit(stream net.Conn) {
 	if secure, ok := stream.(*transport.TLSConn); ok {
 		stream = secure.Conn
+	}
+	if s.Neighborhood != nil && !s.Alone() {
+		s.Neighborhood.addNode(stream.RemoteAddr())
 	}
 	s.unauthenticatedConns.leave(stream)
 }

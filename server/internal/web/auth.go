@@ -18,8 +18,15 @@ import (
 func (x *session) identifyCaller() error {
 	options, r := &x.server.options, x.request
 	header := r.Header.Get("Authorization")
-	if !options.Users.AuthRequired() {
+	mayHaveKey := x.Identity.Public && header != "" // from a public address, only an admin key works without users
+	if !options.Users.AuthRequired() && !mayHaveKey {
+		x.ClearIdentity()
 		x.caller = options.Access(&x.Identity, x.Meter)
+		if errors.Is(x.caller.Err, auth.ErrPublicClient) {
+			// Status 401 would make a browser ask for a password that does not exist.
+			x.out.closing = true
+			return errcode.New(errcode.ClusterForbidden, "%v", x.caller.Err)
+		}
 		// Check again, because the node may have learned of users in the meantime.
 		if !options.Users.AuthRequired() {
 			return nil

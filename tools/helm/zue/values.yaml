@@ -50,7 +50,8 @@ bucketSecret: ""
 
 # A second listener and a Service for each pod, for clients outside of Kubernetes.
 external:
-  enabled: false
+  enabled: false # needs admin or usersExist, because everyone who can connect would be an administrator
+  usersExist: false # says that the cluster has users, although admin is not set
   type: NodePort # or LoadBalancer, or ClusterIP for kubectl port-forward
   # The host at which these clients reach a pod. It may contain $(POD_NAME), and $(HOST_IP) for the pod's machine.
   host: $(HOST_IP)

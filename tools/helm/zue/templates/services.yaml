@@ -25,6 +25,9 @@ spec:
     - {name: zue, port: 9000, targetPort: zue}
 {{- if .Values.external.enabled }}
 {{- $external := .Values.external }}
+{{- if not (or .Values.admin $external.usersExist) }}
+{{- fail "external.enabled: without users, everyone who can connect is an administrator: set admin or, if the cluster already has users, external.usersExist" }}
+{{- end }}
 {{- if and (ne $external.type "NodePort") (contains "$(HOST_IP)" $external.host) }}
 {{- fail "external.host: set it to the name at which clients reach each Service, such as $(POD_NAME).example.com" }}
 {{- end }}
