@@ -251,6 +251,11 @@ func (d *draft) saveUser(u *User) error {
 func (d *draft) changeUser(u *User, m UserChange) error {
 	switch m.Op {
 	case UserAdd:
+		if u.LostPassword && len(u.Credentials) == 0 {
+			return errcode.New(errcode.InvalidUser,
+				"user %s has lost its password, but still has its permissions: set a new password, or delete the user first",
+				m.Name)
+		}
 		same := func(a, b scram.Credential) bool { return bytes.Equal(a.StoredKey, b.StoredKey) }
 		if len(u.Credentials) > 0 && !slices.EqualFunc(u.Credentials, m.Credentials, same) {
 			return errcode.New(errcode.InvalidUser, "user %s already exists", m.Name)

@@ -134,3 +134,12 @@ func TestOldLevelGetsNoNewFields(t *testing.T) {
 		require.NotRegexp(t, `^\{"id"|from_kafka|created_by|lost_password|quotas_cleaned`, string(r.Value))
 	}
 }
+
+// Kafka's tools delete only the password, so the user would pass its permissions on to someone else.
+func TestUserWithoutItsPasswordCannotBeAddedAgain(t *testing.T) {
+	table := changed(t, &Table{}, add("root"), add("a"), assign("a", api.AdminRole),
+		UserChange{Op: UserDeleteCredential, Name: "a", Mechanism: scram.SHA256})
+	require.ErrorContains(t, tryChange(table, byKey, add("a")), "still has its permissions")
+	require.NoError(t, tryChange(table, byKey, UserChange{Op: UserPassword, Name: "a", Credentials: zuesCredentials}))
+	require.False(t, as(changed(t, table, UserChange{Op: UserDelete, Name: "a"}, add("a")), "a").Administrator())
+}
