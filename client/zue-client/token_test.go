@@ -39,7 +39,7 @@ func TestTokenCommands(t *testing.T) {
 	require.Regexp(t, `^id +user +created +expires +label +roles\n`+id+` +shop +\S+Z +never +till +-\n$`,
 		as(shop, exitOK, "token list").stdout)
 	require.Regexp(t, `(?s)`+other.ID+`.*`+id, as(key, exitOK, "token list").stdout)
-	require.Regexp(t, `^{"id":"`+other.ID+`","label":"","created":"\S+","expires":"`+strings.TrimSuffix(other.Expires, "Z")+`[.\d]*Z","user":"root","expired":false}\n$`,
+	require.Regexp(t, `^{"id":"`+other.ID+`","label":"","created":"\S+","expires":"`+strings.TrimSuffix(other.Expires, "Z")+`[.\d]*Z","created_by":"@key","user":"root","expired":false}\n$`,
 		as(key, exitOK, "token list root --json").stdout)
 	completed := runCommand(t.Context(), nil, append(append([]string{"__complete", "token", "revoke"}, shop...), "")...)
 	require.Equal(t, id+"\n:4\n", completed.stdout)
