@@ -141,6 +141,12 @@ func (c *Cluster) planCredentials() (err error) {
 			}
 		}
 	}
+	for _, n := range c.choose(reachable) {
+		if n.installed.tls == tlsRequired && n.desired.tls == tlsOff && n.Flags["tls"] == "" {
+			return fmt.Errorf("%v requires TLS, and would not start without it: "+
+				"add the line \"tls\" again, or turn TLS off with \"all --tls=off\"", n)
+		}
+	}
 	return nil
 }
 

@@ -124,3 +124,11 @@ func TestChangesThatSplitTheCluster(t *testing.T) {
 	s.nodes[0].installed.tls, s.inv.TLS = tlsRequired, ""
 	require.ErrorContains(t, s.planCredentials(), "--tls=optional")
 }
+
+func TestLostTLSLine(t *testing.T) {
+	s := newSecured(t)
+	s.nodes, s.inv.TLS = s.nodes[:1], ""
+	require.ErrorContains(t, s.planCredentials(), "--tls=off")
+	s.nodes[0].Flags = map[string]string{"tls": "off"}
+	require.NoError(t, s.planCredentials())
+}

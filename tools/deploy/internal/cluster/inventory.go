@@ -164,6 +164,8 @@ func (p *parser) options(n *Node, words []string) {
 			p.Errorf("option %q: must not have quotes, backslashes, $ or %%", word)
 		case isFlag && slices.Contains(managedFlags, flag):
 			p.Errorf("%s: zue-deploy sets this flag itself", name)
+		case word == "--tls=off" && p.inv.TLS == "":
+			n.Flags[flag] = value
 		case name == "--tls" && (p.inv.TLS == "" || value != tlsOptional && value != tlsRequired):
 			p.Errorf("%s: must be optional or required, and needs a line such as \"tls %s\"", word, TLSName)
 		case isFlag:
