@@ -81,7 +81,8 @@ func (m *Member) saveTLSMode() {
 		return
 	}
 	var err error
-	if path := filepath.Join(m.opts.Dir, tlsRequiredFile); required {
+	path := filepath.Join(m.opts.Dir, tlsRequiredFile)
+	if required {
 		err = rebuild.CreateMarker(vfs.OS{}, path)
 	} else {
 		err = os.Remove(path)
@@ -92,8 +93,8 @@ func (m *Member) saveTLSMode() {
 }
 
 // awaitBucketVerdict holds back the first client of a single server until the uploader has compared the bucket with the
-// log, which reveals a disk that was rolled back: see [auth.Store.CheckNotRolledBack]. It gives up if the bucket is down or
-// slow, because an outage of the bucket must not become one of the server.
+// log, which reveals a disk that was rolled back: see [auth.Store.CheckNotRolledBack]. It gives up if the bucket is
+// down or slow, because an outage of the bucket must not become one of the server.
 func (in *instance) awaitBucketVerdict() {
 	isFirstInstance := in.member.instance() == nil // a later one has just been promoted
 	if !in.node.HasBucket() || !isFirstInstance || in.member.bucketProblem.Load() != nil {

@@ -25,7 +25,7 @@ var errOutdated = errcode.New(errcode.Overloaded,
 var ErrCredentialsUnknown = errcode.New(errcode.Overloaded,
 	"this node does not know these credentials, but has not caught up with a leader, so they may be new: retry, or try another node")
 
-// errRolledBack is the error of [Store.CheckNotRolledBack]. Clients retry, so that they continue with the restored server.
+// errRolledBack is the error of [Store.CheckNotRolledBack]. Clients retry it, and so outlast the repair.
 var errRolledBack = errcode.New(errcode.Overloaded,
 	"this server serves only its admin key, because its bucket has another history: "+
 		"its disk was rolled back, or a copy of it has taken the bucket over; "+
