@@ -189,12 +189,14 @@ func (r *rebuilder) checkRecords(ctx context.Context, src *rebuild.Source, point
 		r.warn(fmt.Sprintf("topic %q %s: its offsets have gaps, which its deletion has left, "+
 			"unless they come from aborted transactions, compaction or an import", topic, loss))
 	}
-	hasGaps := len(src.ExpiredPartitions) > 0 || len(src.MaybeIncompleteTopics) > 0
+	incomplete := len(src.ExpiredPartitions) > 0 || len(src.MaybeIncompleteTopics) > 0
 	if point.DeletionOf != "" {
-		hasGaps = slices.Contains(src.MaybeIncompleteTopics, point.DeletionOf)
+		// The deletion may have removed the topic's objects. In other restores, absent objects are usually in a bucket
+		// that has moved, and the new cluster fails the reads that need them.
+		missesObjects := r.result.Tiered != nil && r.result.Tiered.Absent > 0
+		incomplete = missesObjects || slices.Contains(src.MaybeIncompleteTopics, point.DeletionOf)
 	}
-	missesObjects := r.result.Tiered != nil && r.result.Tiered.Absent > 0
-	if !hasGaps && !missesObjects {
+	if !incomplete {
 		return nil
 	}
 	if !slices.Contains(r.acceptLoss, lossOfRecords) {

@@ -51,10 +51,9 @@ func TestRebuildWithTieredRecords(t *testing.T) {
 	require.NoError(t, os.RemoveAll(filepath.Join(old, "tier")))
 	for _, source := range []string{old, dir} {
 		require.Regexp(t, `(Warning: offsets \d to \d of default/0: an object is missing: .*\n){3}Warning: the bucket is missing another \d objects`,
-			fails(t, "restore", source, t.TempDir()))
+			succeeds(t, "restore", source, t.TempDir()))
 	}
-	require.Regexp(t, `"warnings":\["offsets 0 .*"absent":5}`,
-		succeeds(t, "restore", old, t.TempDir(), "--json", "--accept-loss=records"))
+	require.Regexp(t, `"warnings":\["offsets 0 .*"absent":5}`, succeeds(t, "restore", old, t.TempDir(), "--json"))
 
 	damageText(t, dir+"/*.log", "to damage")
 	require.Contains(t, succeeds(t, "salvage", dir, "--yes"), start+"file://"+old+"\n")
@@ -124,4 +123,16 @@ func TestSalvageDoesNotAbandonObjects(t *testing.T) {
 	require.Contains(t, text, "--accept-loss tiered")
 	require.Contains(t, succeeds(t, "restore", prefix, t.TempDir(), "--json"), `"tiered":{"objects":1,`)
 	require.Contains(t, succeeds(t, "salvage", dir, "--yes", "--accept-loss=tiered"), "Do not delete the old prefix")
+}
+
+func TestRestoreOfTopicWithoutItsObjectsNeedsConsent(t *testing.T) {
+	t.Parallel()
+	s, dir, old := startTiered(t, 1)
+	require.NoError(t, s.CreateTopics(t.Context(), 1, "orders"))
+	require.NoError(t, s.DeleteTopics(t.Context(), "orders"))
+	s.stop()
+	const deletion = "--before-deletion-of=orders"
+	succeeds(t, "restore", dir, t.TempDir(), deletion)
+	require.NoError(t, os.RemoveAll(filepath.Join(old, "tier")))
+	require.Contains(t, fails(t, "restore", dir, t.TempDir(), deletion), "--accept-loss records")
 }
