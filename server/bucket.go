@@ -217,7 +217,6 @@ func (in *instance) describeBucket(st *api.Status) {
 	}
 	st.Erasure.BackupRetainsFiles = st.Erasure.BackupRetainsFiles || uploads.HoldsRemoved
 	st.Bucket = backupStatus(&o, &uploads)
-	st.Bucket.OnLogDisk = in.member.bucketOnLogDisk.Load()
 	downloads := in.node.Downloads()
 	st.Bucket.Tier = api.TierStatus{
 		ReadBytes:     downloads.Bytes,

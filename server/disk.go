@@ -67,6 +67,7 @@ func (in *instance) hostStatus() api.HostStatus {
 	h := in.diskStatus()
 	h.Now = time.Now().UTC()
 	h.MaxFiles = maxFiles()
+	h.BucketOnLogDisk = in.member.bucketOnLogDisk.Load()
 	h.Settings = map[string]string{
 		"sync":                             o.Storage.Sync.String(),
 		"retention-age":                    o.RetentionAge.String(),

@@ -89,7 +89,7 @@ func (m *Member) startInstance(log *storage.Log) (*instance, error) {
 		return nil, errors.Join(err, log.Close())
 	}
 	m.saveBucketLocation()
-	m.saveTLSMode()
+	m.saveProtections()
 	in := &instance{member: m, log: log, hasUsers: make(chan struct{}), promoting: make(chan promotion, 1)}
 	if err := in.startNode(); err != nil {
 		return nil, errors.Join(err, log.Close())
@@ -109,7 +109,7 @@ func (m *Member) openLog() (*storage.Log, error) {
 	// These files in the directory are not part of the log.
 	o.OtherFiles = []string{AdminKeyFile, AuthRequiredFile, BucketFile, rebuild.OldDir, rebuild.LostAndFound}
 	o.OtherFiles = append(o.OtherFiles, bootstrapFiles...)
-	o.OtherFiles = append(o.OtherFiles, oidc.KeysFile, tlsRequiredFile)
+	o.OtherFiles = append(o.OtherFiles, oidc.KeysFile, tlsRequiredFile, longBackupsFile)
 	o.Events.Synced = func(e storage.SyncEvent) {
 		m.metrics.Synced(e.Duration)
 		if synced := m.opts.Storage.Events.Synced; synced != nil {

@@ -49,6 +49,8 @@ type Member struct {
 	done            chan struct{}
 	closeListeners  func() error // closes the listeners once, and returns the result to each caller
 
+	hasDefaultBackupKeep bool // nobody has chosen opts.Backup.BackupRetention
+
 	mu         sync.Mutex
 	current    *instance // the latest one, which may have ended
 	err        error
@@ -79,6 +81,7 @@ func newMember(o MemberOptions) (*Member, error) {
 	if err != nil {
 		return nil, err
 	}
+	hasDefaultBackupKeep := o.Backup.BackupRetention == 0
 	o.setDefaults()
 	switch n, ok := o.Conf.Node(o.Self); {
 	case len(o.Conf.Nodes) > 0 && o.Join:
@@ -125,6 +128,8 @@ func newMember(o MemberOptions) (*Member, error) {
 		done:           make(chan struct{}),
 		aborting:       make(chan func()),
 		closeListeners: sync.OnceValue(o.closeListeners),
+
+		hasDefaultBackupKeep: hasDefaultBackupKeep,
 	}, nil
 }
 
@@ -145,7 +150,7 @@ func (m *Member) start() (*instance, error) {
 	if err := cluster.CheckSuperseded(m.opts.Dir); err != nil {
 		return nil, err
 	}
-	if err := m.opts.checkProtections(); err != nil {
+	if err := m.checkProtections(); err != nil {
 		return nil, err
 	}
 	if err := m.checkBucket(); err != nil {

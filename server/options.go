@@ -117,9 +117,6 @@ type MemberOptions struct {
 	SecretFile string
 	// TLS configures the encryption of all connections.
 	TLS TLSOptions
-	// NoTLS says that the member is meant to run without TLS. Otherwise, a member that required TLS at its last start
-	// does not start without a certificate.
-	NoTLS bool
 	// Listener accepts the connections of clients and of other nodes, at the address that Conf has for this node. It is
 	// closed when the member has stopped or could not start.
 	Listener Listener

@@ -10,6 +10,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/zue-log/zue/replication"
 	"github.com/zue-log/zue/replication/rebuild"
 	"github.com/zue-log/zue/server/internal/oidc"
 	"github.com/zue-log/zue/storage/vfs"
@@ -21,12 +22,15 @@ import (
 const (
 	// tlsRequiredFile is an empty file in the data directory of a server that required TLS at its last start.
 	tlsRequiredFile = "tls-required"
+	// longBackupsFile is an empty file in the data directory of a server that kept its backups for longer than the
+	// default at its last start with a bucket.
+	longBackupsFile = "keeps-backups-longer"
 	// verdictPoll is how often a starting server looks whether its bucket has been compared with its log.
 	verdictPoll = 5 * time.Millisecond
 )
 
 // ErrTLSRequired is wrapped by the error of a member that required TLS at its last start, and now has no certificate,
-// unless MemberOptions.NoTLS is set.
+// unless TLSOptions.Off is set.
 var ErrTLSRequired = errors.New("the server required TLS at its last start")
 
 // checkVolume returns an error if the volume of the data directory seems to be missing. The server would otherwise
@@ -52,10 +56,16 @@ func (o *MemberOptions) listensBeyondLoopback() bool {
 	})
 }
 
-// checkProtections returns an error if the server would be more open than at its last start, although no option says
-// so. Without its other security options, such as the CA of client certificates, a server only refuses more.
-func (o *MemberOptions) checkProtections() error {
-	if o.hasFile(tlsRequiredFile) && o.TLS.CertFile == "" && !o.NoTLS {
+// checkProtections returns an error if the server would be more open than at its last start, or would delete more,
+// although no option says so. Without its other security options, such as the CA of client certificates, a server only
+// refuses more.
+func (m *Member) checkProtections() error {
+	o := &m.opts
+	if o.hasFile(longBackupsFile) && o.Backup.Bucket != nil && m.hasDefaultBackupKeep {
+		return errors.New("the server kept its backups for more than 7 days at its last start: " +
+			"add --bucket-keep again, or pass --bucket-keep 7d to delete the older backups")
+	}
+	if o.hasFile(tlsRequiredFile) && o.TLS.CertFile == "" && !o.TLS.Off {
 		return fmt.Errorf("%w: add --tls-cert and --tls-key again, or allow plain text with --tls off", ErrTLSRequired)
 	}
 	requiresAuth := o.Server.OIDC.Issuer != "" || o.Setup.Admin != "" || o.hasFile(AuthRequiredFile)
@@ -73,22 +83,32 @@ func (o *MemberOptions) hasFile(name string) bool {
 	return err == nil
 }
 
-// saveTLSMode creates or removes tlsRequiredFile. The log must be open, because its lock protects the directory. A
-// failure is only logged, because a server with a full disk must start.
-func (m *Member) saveTLSMode() {
+// saveProtections records what checkProtections needs at the next start. The log must be open, because its lock
+// protects the directory.
+func (m *Member) saveProtections() {
 	_, required := m.keys.Accepting()
-	if required == m.opts.hasFile(tlsRequiredFile) {
+	m.setMarker(tlsRequiredFile, required)
+	if b := &m.opts.Backup; b.Bucket != nil {
+		m.setMarker(longBackupsFile, b.BackupRetention > replication.DefaultBackupKeep)
+	}
+}
+
+// setMarker creates or removes an empty file in the data directory. A failure is only logged, because a server with a
+// full disk must start.
+func (m *Member) setMarker(name string, wanted bool) {
+	if wanted == m.opts.hasFile(name) {
 		return
 	}
 	var err error
-	path := filepath.Join(m.opts.Dir, tlsRequiredFile)
-	if required {
+	path := filepath.Join(m.opts.Dir, name)
+	if wanted {
 		err = rebuild.CreateMarker(vfs.OS{}, path)
 	} else {
 		err = os.Remove(path)
 	}
-	if err = errors.Join(err, vfs.OS{}.SyncDir(m.opts.Dir)); err != nil {
-		m.logger.Warn("cannot record in the data directory whether TLS is required", "err", err)
+	err = errors.Join(err, vfs.OS{}.SyncDir(m.opts.Dir))
+	if err != nil {
+		m.logger.Warn("cannot record a protection in the data directory", "file", name, "err", err)
 	}
 }
 

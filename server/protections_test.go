@@ -53,6 +53,25 @@ func TestLostSingleSignOnFlags(t *testing.T) {
 	require.NoError(t, startAndStop(t, dir, false), "with users, the server stays closed")
 }
 
+// With the default instead of its former --bucket-keep, the server would delete the older backups.
+func TestLostBucketKeep(t *testing.T) {
+	t.Parallel()
+	dir, b := t.TempDir(), bucket.Dir{Path: t.TempDir()}
+	start := func(keep time.Duration) error {
+		m, err := StartMember(MemberOptions{
+			Dir: dir, Listener: harness.Listen(t).(Listener), Backup: replication.Backup{Bucket: b, BackupRetention: keep},
+		})
+		if err != nil {
+			return err
+		}
+		return m.Stop(t.Context())
+	}
+	require.NoError(t, start(30*24*time.Hour))
+	require.ErrorContains(t, start(0), "add --bucket-keep again")
+	require.NoError(t, start(replication.DefaultBackupKeep))
+	require.NoError(t, start(0))
+}
+
 // flakyBucket cannot be listed while it is down.
 type flakyBucket struct {
 	bucket.Bucket

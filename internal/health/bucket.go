@@ -31,7 +31,7 @@ func (c *Cluster) Bucket() (found []Problem) {
 		add("a restore from the bucket %s would be missing the last %s, until a new base backup is uploaded: "+
 			"let it finish", b.Location, lag(b))
 	}
-	if b.OnLogDisk {
+	if c.Leader.Host.BucketOnLogDisk {
 		add("the bucket %s is on the same disk as the log, so it is no backup if that disk fails or is rolled back: "+
 			"mount another disk or a share there, or use object storage", b.Location)
 	}

@@ -167,8 +167,6 @@ type BucketStatus struct {
 	// Differs reports that the nodes do not see the same bucket. The leader writes a marker object, the claim; either
 	// this node cannot find it or, on the leader, no majority of the nodes can.
 	Differs bool `json:"differs,omitempty"`
-	// OnLogDisk reports that the bucket is a directory on the same file system as this node's log.
-	OnLogDisk bool `json:"on_log_disk,omitempty"`
 	// Uploading reports that this node is the leader, which does the uploads. Otherwise the fields below are zero,
 	// except for Tier.
 	Uploading bool `json:"uploading"`
@@ -287,6 +285,8 @@ type HostStatus struct {
 	DiskBytes int64 `json:"disk_bytes"`
 	// ReserveBytes is the free space below which the server refuses new records.
 	ReserveBytes int64 `json:"reserve_bytes"`
+	// BucketOnLogDisk reports that the bucket is a directory on the same file system as the log.
+	BucketOnLogDisk bool `json:"bucket_on_log_disk,omitempty"`
 	// MaxFiles is the number of files and connections that the server may open; 0: unknown.
 	MaxFiles uint64 `json:"max_files"`
 	// Settings has flags of the server by their names, and lines of cluster.conf as "<name> in cluster.conf".

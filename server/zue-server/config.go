@@ -468,14 +468,14 @@ func (c *config) readTLS(check checker, flags *pflag.FlagSet) {
 	}
 	check(slices.Contains([]string{"", "required", "optional", "off"}, c.tlsMode), "tls",
 		"must be required, optional or off")
-	c.member.NoTLS = c.tlsMode == "off"
+	o.Off = c.tlsMode == "off"
 	if hasCert {
-		check(!c.member.NoTLS, "tls", "leave out --tls-cert")
+		check(!o.Off, "tls", "leave out --tls-cert")
 		check(o.KeyFile != "", "tls-cert", "needs --tls-key")
 		check(o.CAFile != "" || !inCluster, "tls-cert",
 			"needs --tls-ca in a cluster, to check the certificates of other nodes")
 	} else {
-		check(c.tlsMode == "" || c.member.NoTLS, "tls", "needs --tls-cert")
+		check(c.tlsMode == "" || o.Off, "tls", "needs --tls-cert")
 		check(o.KeyFile == "", "tls-key", "needs --tls-cert")
 		check(o.CAFile == "", "tls-ca", "needs --tls-cert")
 		check(o.ClientCAFile == "", "tls-client-ca", "needs --tls-cert")
@@ -515,6 +515,9 @@ func (c *config) readBucket(check checker, flags *pflag.FlagSet) (err error) {
 	check(o.Interval >= minBucketInterval && o.Interval <= time.Hour, "bucket-interval", "must be between %v and 1h",
 		minBucketInterval)
 	check(o.BackupRetention >= time.Second, "bucket-keep", "must be at least 1s")
+	if !flags.Changed("bucket-keep") && os.Getenv(envVariable("bucket-keep")) == "" {
+		o.BackupRetention = 0 // the same default, but the server can tell that the flag is missing
+	}
 	check(o.ScrubInterval == 0 || o.ScrubInterval >= time.Second, "bucket-scrub-interval", "must be at least 1s, or 0")
 	if o.ScrubInterval == 0 {
 		o.ScrubInterval = -1 // never

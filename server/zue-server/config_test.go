@@ -133,6 +133,9 @@ func TestBucketFlags(t *testing.T) {
 	c, err := configured(t, "ZUE_BUCKET=file:///a/b/ ZUE_BUCKET_KEEP=2d 0 d --bucket-interval 1m")
 	require.NoError(t, err)
 	require.Equal(t, replication.Backup{Bucket: bucket.Dir{Path: "/a/b", Private: true}, ScrubInterval: replication.DefaultBackupScrubInterval, Interval: time.Minute, BackupRetention: 48 * time.Hour}, c.member.Backup)
+	c, err = configured(t, "0 d --bucket file:///a/b/")
+	require.NoError(t, err)
+	require.Zero(t, c.member.Backup.BackupRetention, "the server must be able to tell that the flag was lost")
 	for flags, want := range map[string]string{
 		"--bucket=":                                "--bucket: must be s3://name/prefix, azblob://container/prefix or file:///directory",
 		"--bucket /dir":                            "--bucket: must be s3://",

@@ -252,10 +252,10 @@ func (d *dev) start(ctx context.Context) error {
 			return err
 		}
 	}
+	d.tls.Off = d.tlsSet && !d.useTLS
 	for _, n := range d.cluster.Nodes {
 		options := server.MemberOptions{
 			TLS:     d.tls,
-			NoTLS:   d.tlsSet && !d.useTLS,
 			Storage: storage.Options{Sync: d.policy, Logger: d.logger},
 			Server:  d.serving,
 		}

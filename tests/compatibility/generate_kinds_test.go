@@ -29,7 +29,7 @@ var fileKinds = []string{
 	`/\d{20}\.log$`, `\.index$`, `\.partitions$`, `\.summary$`, `/cut-.*\.saved$`, `/state$`, `/\.?lock$`,
 	`/admin\.key$`, `/login-required$`, `/bucket-checked$`, `/peers-seen$`, `/secret$`, `\.tar$`,
 	`/writer/.*/promoted$`, `/cluster-\w+/log/`, `/head/`, `/base/`, `/segments/`, `/bucket/log/`, `/tier/`, `/writer/`,
-	`/direct/`,
+	`/direct/`, `/keeps-backups-longer$`,
 }
 
 // temporaryFile matches the files that a killed server may or may not leave behind.

@@ -31,6 +31,9 @@ type TLSOptions struct {
 	ClientCAFile string
 	// Optional also allows connections without TLS, from clients and between nodes.
 	Optional bool
+	// Off says that the server is meant to run without TLS. Otherwise, one that required TLS at its last start does not
+	// start without a certificate.
+	Off bool
 }
 
 // certificates holds the parsed TLS files. It is replaced as a whole when one of them changes.
@@ -62,7 +65,7 @@ func readPEMFiles(o *TLSOptions) (files pemFiles, err error) {
 // loadCertificates reads and validates the TLS files, and starts using them if they have changed.
 func (k *Keyring) loadCertificates() (err error) {
 	o := &k.files
-	if *o == (TLSOptions{}) {
+	if *o == (TLSOptions{Off: o.Off}) {
 		return nil
 	}
 	c := &certificates{trustedCAs: x509.NewCertPool()}
