@@ -163,7 +163,7 @@ func TestChangeUsers(t *testing.T) {
 // testAuditLog looks for the changes of TestChangeUsers.
 func testAuditLog(b *browser) {
 	b.click("Audit log")
-	b.seeColumn("Event", "user deleted", "password changed", "token revoked") // each once
+	b.seeColumn("Event", "user deleted", "token revoked", "password changed", "token created") // each once
 	b.see("tbody tr", "root", "user deleted", "succeeded", "user: shop", "127.0.0.1")
 	b.checkLayout("audit")
 	b.fill("[name=filter]", `value.event == "role assigned"`)
