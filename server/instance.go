@@ -358,6 +358,8 @@ func (in *instance) serve() {
 		Alone:       in.cluster.Alone,
 		Logger:      m.logger,
 		Descriptors: fileLimitMinus(reservedFiles),
+
+		Neighborhood: o.neighborhood(),
 	})
 	in.conns.Start()
 	in.background.Go(in.awaitUnusedBucket)
