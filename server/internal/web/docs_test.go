@@ -38,6 +38,7 @@ func TestMetricsReferencePage(t *testing.T) {
 	st.BusiestUsers, st.MostRead = []*quota.Counter{{}}, []*quota.Counter{{}}
 	st.Prefixes = []api.QuotaUsage{{Used: new(int64)}}
 	st.dropped = []coordinator.GroupCount{{}}
+	st.failing = []coordinator.GroupCount{{}}
 	st.dropTotals = map[share.State]uint64{share.Rejected: 0}
 	st.lags = []coordinator.Lag{{Partitions: []coordinator.PartitionLag{{Queue: &coordinator.QueueState{}}}}}
 	st.Limits, st.Refusals = []api.LimitStatus{{}}, []api.RefusalStatus{{}}
