@@ -615,7 +615,7 @@ func TestTailOfTheWholeLog(t *testing.T) {
 		add([]*Topic{orders, users}[i%2], fmt.Sprint(i))
 	}
 	add(lost, "lost")
-	want[len(want)-1] = "a partition of a deleted topic: lost"
+	want = want[:len(want)-1]
 	require.NoError(t, c.DeleteTopics(t.Context(), "lost"))
 	tail := c.Log().Tail(0, TailOptions{MaxBytes: 500})
 	defer tail.Close()
@@ -623,7 +623,7 @@ func TestTailOfTheWholeLog(t *testing.T) {
 	require.EqualValues(t, len(want)-1, tail.GlobalOffset())
 	end, err := c.Log().EndOffset(t.Context())
 	require.NoError(t, err)
-	require.EqualValues(t, len(want), end)
+	require.EqualValues(t, len(want)+1, end, "the deleted topic's record keeps its global offset")
 
 	add(topicOf(t, c, "new", 1), "n") // the tail learns its name
 	require.Equal(t, want[len(want)-1:], collect(t, tail, 1))

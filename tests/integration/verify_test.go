@@ -142,7 +142,8 @@ func TestVerifyMissingRecords(t *testing.T) {
 	for _, dead := range []string{"trimmed event", "overwritten value", "deleted record"} {
 		nodes[1].forge(dead, "")
 	}
-	s.requireSame("0 to 6, except for 3 deleted or overwritten records that")
+	// No node serves the other two dead records, so they are not counted.
+	s.requireSame("0 to 6, except for 1 deleted or overwritten record that")
 
 	nodes[1].forge("only value", "")
 	s.requireDifferent("DIFFER at global offset 0\n  node 1: topic accounts, partition 0, offset 0, hash \\w+\n  node 7: no record\n")
