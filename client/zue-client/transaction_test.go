@@ -294,3 +294,15 @@ func TestListMentionsHiddenTransactions(t *testing.T) {
 	require.NotContains(t, got.stdout+got.stderr, "secret")
 	require.Empty(t, run("", "transaction list --user root").stderr)
 }
+
+func TestConsumeAllDoesNotEndAtAnOpenTransaction(t *testing.T) {
+	t.Parallel()
+	s := startTransactionServer(t)
+	end := s.begin("open", "orders", "a")
+	require.Equal(t, exitOK, s.run("append", "-", "b").code)
+	got := s.run("consume", "--all", "--timeout", "1s")
+	require.Equal(t, exitFailed, got.code)
+	require.Contains(t, got.stderr, "an open transaction holds back")
+	require.NoError(t, end(kgo.TryCommit))
+	require.Equal(t, ok("a\nb\n"), s.run("consume", "--all"))
+}

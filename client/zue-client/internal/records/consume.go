@@ -261,6 +261,11 @@ func (a *app) consume(ctx context.Context, s cli.Server, names []string, o consu
 
 // printTopics prints the selected records of the named topics, without joining a consumer group.
 func (c *consumer) printTopics(ctx context.Context, names []string) error {
+	if c.options.all && !c.options.follow {
+		if err := c.awaitTransactions(ctx); err != nil {
+			return err
+		}
+	}
 	src, err := c.findRanges(ctx, names)
 	if err != nil {
 		return err

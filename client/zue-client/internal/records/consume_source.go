@@ -437,3 +437,30 @@ func findLast[T any](
 	}
 	return last, nil
 }
+
+// transactionPoll is how often --all asks whether the transactions for which it waits have ended.
+const transactionPoll = 50 * time.Millisecond
+
+// awaitTransactions waits until all records that were appended so far can be read with --all. An open transaction in
+// one topic holds back the records of all others, so the output would otherwise end there as if it were complete.
+func (c *consumer) awaitTransactions(ctx context.Context) error {
+	wanted := c.options.to
+	for deadline := time.Now().Add(c.app.Timeout); ; time.Sleep(transactionPoll) {
+		end, err := c.client.Log().EndOffset(c.app.Limit(ctx)) // this also makes a follower catch up
+		if err != nil {
+			return err
+		}
+		st, err := c.client.Status(c.app.Limit(ctx))
+		if err != nil {
+			return err
+		}
+		wanted = min(wanted, st.CommittedOffset) // later appends do not raise it
+		if end >= wanted {
+			return nil
+		}
+		if time.Now().After(deadline) {
+			return fmt.Errorf("an open transaction holds back the records of all topics from global offset %d on: "+
+				`name the topics instead of --all, add --to %[1]d, or see "zue-client transaction list"`, end)
+		}
+	}
+}
