@@ -51,4 +51,8 @@ func TestAPITombstoneReachesEachPartitionWithTheKey(t *testing.T) {
 	_, response := deletes(root, "", tombstone+`,{"key":"ann","value":"again","partition":3}`)
 	require.JSONEq(t, `{"offsets":[{"topic":"mine6","partition":2,"offset":0},{"topic":"mine6","partition":3,"offset":2}]}`,
 		response)
+
+	root.want(http.StatusCreated, "POST /v1/topics", `{"name":"mine-jobs","partitions":6}`)
+	writer.want(http.StatusOK, "POST /v1/topics/mine-jobs/records", `{"records":[`+tombstone+`]}`)
+	require.Len(t, root.page("/v1/topics/mine-jobs/records").Records, 1, "without compaction, a copy is a duplicate")
 }

@@ -88,6 +88,12 @@ func TestTombstoneReachesEachPartitionWithTheKey(t *testing.T) {
 
 	require.Equal(t, exitOK, run("", "grant ann write people").code)
 	require.Equal(t, "012345", deletes("", "produce people --key ann --tombstone --user ann"))
+	const null = `{"key":"ann","value":null}`
+	require.Equal(t, "012345", deletes(null, "produce people --json --user ann"))
+	require.Equal(t, exitOK, run("", "topic create jobs -p 6").code)
+	require.Equal(t, exitOK, run("", "grant ann write jobs").code)
+	require.Equal(t, exitOK, runAs(null, "produce jobs --json --user ann").code)
+	require.Equal(t, "2", run("", "consume jobs -f %p").stdout, "without compaction, a copy is a duplicate")
 
 	require.Equal(t, "3", deletes("", "produce people --key ann --tombstone -p 3 --user root"))
 	got := run("", "get people ann")

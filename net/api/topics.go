@@ -83,6 +83,7 @@ type TopicDetails struct {
 	Settings    []SettingDetails   `json:"settings" doc:"Empty if the user may not see them."`
 	Retention   *Retention         `json:"retention,omitempty" doc:"Missing if the user may not see the topic's settings."`
 	Permissions TopicPermissions   `json:"permissions"`
+	Compacted   bool               `json:"compacted,omitempty" doc:"A record with a null value deletes its key."`
 }
 
 // PartitionDetails describes a partition in [TopicDetails].

@@ -186,6 +186,7 @@ func describeTopic(c *Caller, in api.TopicName) (out api.TopicDetails, err error
 		AddPartitions: may(api.PermissionAlter),
 	}
 	out.Retention = c.retention(t.Name)
+	out.Compacted = c.Compacted(t.Partition(0)) // no secret, because such a topic refuses records without keys
 	for i, number := range t.Partitions {
 		b, err := c.Bounds(t.Partition(i))
 		if err != nil {

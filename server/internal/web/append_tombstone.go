@@ -11,7 +11,8 @@ import (
 )
 
 // A tombstone deletes its key only in its own partition, and producers disagree on the partition of a key. So a
-// tombstone without a partition is copied to each other partition in which the key may have a value.
+// tombstone without a partition is copied to each other partition in which the key may have a value. In a topic that
+// is not compacted, a null value deletes nothing, and a copy would only deliver the record twice.
 
 // tombstoneMemory is the approximate memory of a copy of a tombstone, in bytes, besides its key and headers.
 const tombstoneMemory = 100
@@ -22,6 +23,9 @@ const tombstoneMemory = 100
 func (e *atomicAppend) findDeletedKeys(
 	c *broker.Caller, t broker.Topic, records []recordtext.Record,
 ) (holders map[string][]int, unsearched []int) {
+	if !c.Compacted(t.Partition(0)) {
+		return nil, nil
+	}
 	holders = map[string][]int{}
 	for i := range records {
 		if r := &records[i]; r.Partition == recordtext.NoPartition && r.Key != nil && r.Value == nil {

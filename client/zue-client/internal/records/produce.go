@@ -64,6 +64,7 @@ the same way as in Kafka's Java client. Records without a key are spread over th
 
 A tombstone also goes to each other partition in which its key has a value, unless you name its partition or give
 --expect-offset. produce reads the topic to find these partitions. If you may not read it, all partitions get one.
+With --json, a null value counts as a tombstone only in a compacted topic.
 
 With --json, each line is a record in the format that "consume --json" prints. Only "value" is required, and it can be
 a string or nested JSON, as in {"value":{"order":1}}. A record keeps its partition number if <topic> has that partition.
@@ -184,7 +185,9 @@ func (a *app) produce(ctx context.Context, s cli.Server, name string, o produceO
 	if p.fixedPartition, err = p.options.onlyPartition(topic); err != nil {
 		return err
 	}
-	p.strays = p.newStrayKeys(c)
+	if p.strays, err = p.newStrayKeys(ctx, c); err != nil {
+		return err
+	}
 	return p.run(ctx)
 }
 

@@ -11,6 +11,7 @@ import (
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/client/zue-client/internal/cli"
 	"github.com/zue-log/zue/internal/recordtext"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 )
 
@@ -91,18 +92,25 @@ func (s *strayKeys) mayHave(ctx context.Context, key []byte, at time.Time) ([]*c
 }
 
 // newStrayKeys returns nil if the flags say where all tombstones go, or if the input cannot have any.
-func (p *producer) newStrayKeys(c *client.Client) *strayKeys {
+func (p *producer) newStrayKeys(ctx context.Context, c *client.Client) (*strayKeys, error) {
 	o := &p.options
 	placed := o.partition != recordtext.NoPartition || o.conditional || len(p.topic.Partitions()) == 1
 	if placed || !o.tombstone && !o.json {
-		return nil
+		return nil, nil
+	}
+	if !o.tombstone {
+		// Unless the topic is compacted, a null value is an ordinary record, which must not be delivered twice.
+		details, err := client.Call(p.app.Limit(ctx), c, api.DescribeTopic, api.TopicName{Topic: p.topic.Name()})
+		if err != nil || !details.Compacted {
+			return nil, err
+		}
 	}
 	// The warning about an open transaction does not apply, because its partitions get the tombstone.
 	reader := &consumer{app: p.app, client: c, options: defaultConsumeOptions(), warnedOfTransaction: true}
 	return &strayKeys{
 		topic: p.topic, only: o.key, reader: reader,
 		seed: maphash.MakeSeed(), partitions: map[uint64][]*client.Partition{},
-	}
+	}, nil
 }
 
 // copyTombstone adds a copy of a tombstone to f for each partition, except the usual one, that may have its key.
