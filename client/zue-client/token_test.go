@@ -36,7 +36,7 @@ func TestTokenCommands(t *testing.T) {
 	require.NoError(t, json.Unmarshal([]byte(as(key, exitOK, "token create root --expires 720h --json").stdout), &other))
 	require.Equal(t, api.HashToken(other.Token).ID(), other.ID)
 
-	require.Regexp(t, `^id +user +created +expires +label +roles\n`+id+` +shop +\S+Z +never +till +-\n$`,
+	require.Regexp(t, `^id +user +created +expires +label +roles +created by\n`+id+` +shop +\S+Z +never +till +- +\w+\n$`,
 		as(shop, exitOK, "token list").stdout)
 	require.Regexp(t, `(?s)`+other.ID+`.*`+id, as(key, exitOK, "token list").stdout)
 	require.Regexp(t, `^{"id":"`+other.ID+`","label":"","created":"\S+","expires":"`+strings.TrimSuffix(other.Expires, "Z")+`[.\d]*Z","created_by":"@key","user":"root","expired":false}\n$`,

@@ -36,3 +36,14 @@ func TestNewPasswordRevokesTheTokensThatTheUserHasCreated(t *testing.T) {
 	require.Contains(t, got.stdout, `"user":"root"`)
 	require.NotContains(t, run("", "token list --user root").stdout, issued)
 }
+
+func TestDeletionRevokesTheTokensThatTheUserHasCreated(t *testing.T) {
+	_, run := startWithUsers(t)
+	require.Equal(t, exitOK, run("", "role assign zue-admin ann --user root").code)
+	id := api.HashToken(strings.TrimSpace(run("", "token create root --user ann").stdout)).ID()
+	require.Contains(t, run("", "token list --user root").stdout, id)
+	got := run("", "user delete ann --user root")
+	require.Equal(t, exitOK, got.code)
+	require.Contains(t, got.stderr, "revoked token "+id+" of root")
+	require.NotContains(t, run("", "token list --user root").stdout, id)
+}

@@ -26,7 +26,7 @@ const (
 	UserAdd UserOp = 1 + iota
 	// UserPassword replaces all credentials of a user.
 	UserPassword
-	// UserDelete deletes a user with its ACLs, tokens and quotas.
+	// UserDelete deletes a user with its ACLs, tokens and quotas, and the tokens that it has created for others.
 	UserDelete
 	// UserSetCredentials replaces the credentials of some mechanisms, and adds the user if necessary. It deletes a
 	// credential that Zue has derived for another mechanism, which would keep the old password valid.
@@ -185,11 +185,9 @@ func (d *draft) change(m UserChange) error {
 	if !mayBeNew && !d.Exists(m.Name) {
 		return errUnknownUser(m.Name)
 	}
-	if m.RevokeTokens {
-		for _, token := range d.TokensCreatedBy(m.Name) {
-			if err := d.change(Revocation(token)); err != nil {
-				return err
-			}
+	for _, token := range d.RevokedBy(m) {
+		if err := d.change(Revocation(token)); err != nil {
+			return err
 		}
 	}
 	u := d.copyUser(m.Name)

@@ -163,6 +163,18 @@ func (t *Table) TokensCreatedBy(name string) []api.UserToken {
 	return created
 }
 
+// RevokedBy returns the tokens that a change revokes because of who has created them.
+func (t *Table) RevokedBy(m UserChange) []api.UserToken {
+	switch {
+	case m.RevokeTokens:
+		return t.TokensCreatedBy(m.Name)
+	case m.Op == UserDelete:
+		goesWithTheUser := func(token api.UserToken) bool { return token.User == m.Name }
+		return slices.DeleteFunc(t.TokensCreatedBy(m.Name), goesWithTheUser)
+	}
+	return nil
+}
+
 // CountDoubtfulTokens returns how many tokens of other users an administrator may have created, although they are not
 // among [Table.TokensCreatedBy]. It is 0 for other users, who cannot create such tokens.
 func (t *Table) CountDoubtfulTokens(name string) (n int) {

@@ -185,7 +185,7 @@ func (b *Broker) revokeTokensCreatedBy(user string) (revoked api.RevokedTokens, 
 	if err != nil {
 		return revoked, err
 	}
-	revoked = revokedByPasswords(t, []auth.UserChange{{Name: user, RevokeTokens: true}})
+	revoked = revokedTokens(t, []auth.UserChange{{Name: user, RevokeTokens: true}})
 	system := b.System()
 	defer system.Meter.Close()
 	return revoked, system.ChangeUsers(withRevocations(nil, revoked.Tokens)...)
@@ -274,7 +274,7 @@ func (c *Caller) commitUsers(changes []auth.UserChange) (revoked api.RevokedToke
 	}
 	before, err := c.appendUserChanges(changes)
 	if err == nil {
-		revoked = revokedByPasswords(before, changes)
+		revoked = revokedTokens(before, changes)
 	}
 	for _, m := range withRevocations(changes, revoked.Tokens) {
 		b.LogChange(c.Requester(), err, userEvents[m.Op], userAttrs(m)...)
@@ -293,12 +293,12 @@ func (c *Caller) commitUsers(changes []auth.UserChange) (revoked api.RevokedToke
 	return revoked, b.Log.SyncDurableIndex()
 }
 
-// revokedByPasswords returns the tokens of a table that changes of passwords revoke.
-func revokedByPasswords(t *auth.Table, changes []auth.UserChange) api.RevokedTokens {
+// revokedTokens returns the tokens of a table that changes revoke because of who has created them.
+func revokedTokens(t *auth.Table, changes []auth.UserChange) api.RevokedTokens {
 	revoked := api.RevokedTokens{Tokens: []api.UserToken{}}
 	for _, m := range changes {
+		revoked.Tokens = append(revoked.Tokens, t.RevokedBy(m)...)
 		if m.RevokeTokens {
-			revoked.Tokens = append(revoked.Tokens, t.TokensCreatedBy(m.Name)...)
 			revoked.Doubtful += t.CountDoubtfulTokens(m.Name)
 		}
 	}
@@ -327,7 +327,7 @@ func (c *Caller) appendUserChanges(changes []auth.UserChange) (before *auth.Tabl
 		return nil, err
 	}
 	var events []Event
-	for _, m := range withRevocations(changes, revokedByPasswords(before, changes).Tokens) {
+	for _, m := range withRevocations(changes, revokedTokens(before, changes).Tokens) {
 		events = append(events, Event{name: userEvents[m.Op], attrs: userAttrs(m)})
 	}
 	// Requests that change nothing must not let users fill the disk, or begin the audit log of a cluster without users.

@@ -156,7 +156,7 @@ func (a *app) printTokens(users []api.User) error {
 	}
 	var t cli.Table
 	rows, now := []row{}, time.Now()
-	t.Add("id\tuser\tcreated\texpires\tlabel\troles")
+	t.Add("id\tuser\tcreated\texpires\tlabel\troles\tcreated by")
 	for _, u := range users {
 		for _, token := range u.Tokens {
 			r := row{Token: token, User: u.Name, Expired: token.Expired(now)}
@@ -165,9 +165,9 @@ func (a *app) printTokens(users []api.User) error {
 				expires += " (expired)"
 			}
 			rows = append(rows, r)
-			t.Add("%s\t%s\t%s\t%s\t%s\t%s",
+			t.Add("%s\t%s\t%s\t%s\t%s\t%s\t%s",
 				cli.Printable(r.ID), cli.Printable(r.User), tokenTime(&token.Created), expires,
-				cli.Printable(cmp.Or(r.Label, "-")), listOrDash(r.Roles))
+				cli.Printable(cmp.Or(r.Label, "-")), listOrDash(r.Roles), cli.Printable(cmp.Or(r.CreatedBy, "-")))
 		}
 	}
 	return a.PrintList(t.String(), cli.Items(rows))

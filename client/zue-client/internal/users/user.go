@@ -44,11 +44,12 @@ A new password is read from the terminal, or from the first line of standard inp
 	add := sub("add", "Add a user", a.withNewPassword(a.addUser))
 	add.Long, add.Example = cmd.Long, cmd.Example
 	deleteUser := func(_ *cobra.Command, args []string) (userAction, error) {
-		return func(ctx context.Context, c *client.Client) error {
-			return a.userChanged(c.DeleteUser(ctx, args[0]), "deleted user", args[0])
-		}, nil
+		return func(ctx context.Context, c *client.Client) error { return a.deleteUser(ctx, c, args[0]) }, nil
 	}
 	remove := sub("delete", "Delete a user with their ACLs, tokens and quotas, and end their sessions", deleteUser)
+	remove.Long = `delete deletes a user with their ACLs, tokens and quotas, and ends their sessions. It also revokes the tokens
+that the user has created for others, because the user may still know them. "zue-client token list" shows who has created
+each token.`
 	remove.Aliases = []string{"rm"}
 	list := a.withAction(&cobra.Command{
 		Use:     "list",
@@ -58,6 +59,25 @@ A new password is read from the terminal, or from the first line of standard inp
 	}, func(*cobra.Command, []string) (userAction, error) { return a.listUsers, nil })
 	cmd.AddCommand(add, remove, a.passwordCommand(), list)
 	return cmd
+}
+
+// deleteUser deletes a user, and names the tokens of other users that have gone with it.
+func (a *app) deleteUser(ctx context.Context, c *client.Client, name string) error {
+	users, err := c.Users(ctx)
+	if err != nil {
+		return err
+	}
+	if err := c.DeleteUser(ctx, name); err != nil {
+		return err
+	}
+	for _, owner := range users {
+		for _, token := range owner.Tokens {
+			if token.CreatedBy == name && owner.Name != name {
+				a.Warn("revoked token %s of %s, which %s had created", token.ID, cli.Printable(owner.Name), name)
+			}
+		}
+	}
+	return a.userChanged(nil, "deleted user", name)
 }
 
 func (a *app) passwordCommand() *cobra.Command {
@@ -79,7 +99,7 @@ func (a *app) passwordCommand() *cobra.Command {
 		Short: "Change a user's password, end their sessions, and revoke the tokens that they have created",
 		Long: `password changes a user's password, and ends their sessions. Because a thief of the old password may have
 created tokens, it also revokes and lists the tokens that the user has created, for themselves or for others. Tokens that
-another administrator has created for the user stay valid.`,
+another administrator has created for the user stay valid, unless they are from below format level 4.`,
 		Example: `  zue-client user password shop --user root
   zue-client user password root --keep-tokens --user root`,
 	}, a.withNewPassword(change), "name")
