@@ -136,7 +136,9 @@ func TestClonedServer(t *testing.T) {
 	require.ErrorContains(t, clone.Ready(), "serves only its admin key")
 
 	admin := connect(t, clone.addr, withKey(t, clone.dir, nil))
-	require.ErrorContains(t, admin.ClaimBucket(t.Context(), true), "restart it with a new prefix")
+	refusal := admin.ClaimBucket(t.Context(), true)
+	require.ErrorContains(t, refusal, "restart it with a new prefix")
+	require.NotContains(t, fmt.Sprint(refusal, clone.Ready()), " ... ", "the advice must fit into a message")
 	clone.stop()
 	require.NoError(t, original.adminClient().ClaimBucket(t.Context(), false))
 	original.appendTiered()

@@ -50,10 +50,9 @@ var (
 	// errBucketTakenOver is the worse conflict: a copy of this cluster has replaced our ownership marker, or has
 	// uploaded its own log. The backup now belongs to that copy, so this cluster needs a new bucket prefix.
 	errBucketTakenOver = fmt.Errorf("%w: two servers use this prefix, or this disk was rolled back: "+
-		"the backup has diverged from this server's log, and may contain records and permission changes that "+
-		"this server is missing; uploads and deletions are paused; "+
+		"the backup has diverged from this server's log; "+
 		`to keep the backup's data, stop this server, and use the other server or "zue-server restore"; `+
-		"to keep this server's data, restart it with a new prefix in --bucket and the current prefix in "+
+		"to keep this server's, restart it with a new prefix in --bucket and the current one in "+
 		`--former-bucket, and run "zue-client cluster claim-bucket"`, ErrConflict)
 	// errUnresolved means that the log has recorded a conflict, and the bucket now has no claims at all. Only the
 	// operator knows whether it is a new prefix or an unmounted share.

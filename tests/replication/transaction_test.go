@@ -218,9 +218,11 @@ func TestRestoreOfDeletedTopicWithAborts(t *testing.T) {
 	n.Stop()
 	old := n.Dir + ".old"
 	require.NoError(t, os.Rename(n.Dir, old))
-	out, err := exec.Command(harness.Server, "restore", old, n.Dir, "--until", fmt.Sprint(point)).CombinedOutput()
-	require.NoError(t, err, "%s", out)
-	require.Contains(t, string(out), `The topic "orders" has gaps`)
+	restore := []string{"restore", old, n.Dir, "--until", fmt.Sprint(point)}
+	out, err := exec.Command(harness.Server, restore...).CombinedOutput()
+	require.Error(t, err, "%s", out)
+	require.Contains(t, string(out), `topic "orders" may be missing records`)
+	harness.Command(t, harness.Server, append(restore, "--accept-loss", "records")...)
 	n.Start()
 	c.waitHealthy()
 	require.Equal(t, "committed", run(t, "consume", "orders", "--nodes", n.Address()).Stdout)

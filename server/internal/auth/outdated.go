@@ -27,11 +27,10 @@ var ErrCredentialsUnknown = errcode.New(errcode.Overloaded,
 
 // errRolledBack is the error of [Store.CheckNotRolledBack]. Clients retry it, and so outlast the repair.
 var errRolledBack = errcode.New(errcode.Overloaded,
-	"this server serves only its admin key, because its bucket has another history: "+
-		"its disk was rolled back, or a copy of it has taken the bucket over; "+
-		`to keep the bucket's records and users, stop this server, and run "zue-server restore"; `+
-		"to keep this server's, restart it with a new prefix in --bucket and the old one in --former-bucket, "+
-		`and run "zue-client cluster claim-bucket --key-file <data_dir>/admin.key"`)
+	"this server serves only its admin key, because its bucket has another history, as if its disk was rolled back; "+
+		`to keep the bucket's data, run "zue-server restore"; `+
+		"to keep this server's, restart it with a new prefix in --bucket and the old one in --former-bucket "+
+		`(or just correct a wrong --bucket), and run "zue-client cluster claim-bucket --key-file <data_dir>/admin.key"`)
 
 // CheckNotRolledBack returns an [errcode.Error] if this is a single server whose bucket has another history of its log.
 // Its users may then be outdated, and its next offsets taken. The log keeps that finding until an operator claims a
