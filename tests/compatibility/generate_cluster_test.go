@@ -261,6 +261,15 @@ func (c *cluster) writeAfterCheckpoint() {
 			"settings":   list{object{"name": "max.message.bytes", "value": "5000"}, andOthers},
 		},
 	})
+
+	// A trim that removes no readable record has its own type of entry.
+	c.createTopic("only-aborted", 1, nil)
+	c.leader.run(c.beginTransaction("aborted-and-trimmed", "only-aborted", 0, "aborted and trimmed").end(false))
+	c.do("POST /v1/topics/only-aborted/trim", object{"partition": 0, "before": 1})
+	c.expect(contents, step{
+		Request:  "GET /v1/topics/only-aborted",
+		Response: object{"partitions": list{object{"log_start_offset": 1, "end_offset": 1}}},
+	})
 }
 
 // backUp runs "zue-client backup".
