@@ -43,7 +43,7 @@ shop  -          write on orders*
 `, sh.run(0, steps[3]+steps[4]))
 	require.Contains(t, sh.run(0, certified), "user  roles  permissions\nshop  -      write on orders*\n")
 	exports := regexp.MustCompile(`export .*\n`).FindAllString(steps[3]+steps[4], -1)
-	require.Regexp(t, `till 3 +-\nrevoked token \w{16} of shop\n$`, sh.run(0, strings.Join(exports, "")+steps[5]))
+	require.Regexp(t, `till 3 +- +root\nrevoked token \w{16} of shop\n$`, sh.run(0, strings.Join(exports, "")+steps[5]))
 
 	as := func(user, command, args string) string {
 		return fmt.Sprintf("zue-client %s --nodes 127.0.0.1:%s %s --tls-ca ca.pem --user %s --password-file %[4]s.password", command, port, args, user)
