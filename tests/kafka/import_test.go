@@ -325,7 +325,7 @@ func TestImport(t *testing.T) {
 	require.NoError(t, consumer.CommitUncommittedOffsets(oneCall(t)))
 	require.Equal(t, "the import is already finished\n", m.succeeds("finish"))
 	m.source.send(m.source.producer(), "latest", 0, 1)
-	require.Contains(t, m.succeeds("finish"), "latest/0 ends at offset 1 in the source, but at 0 in Zue")
+	m.fails("latest/0 ends at offset 1 in the source, but at 0 in Zue", "finish")
 	require.Contains(t, m.succeeds("abort"), "deleted 0 topics")
 	for _, topic := range []string{"transactions", "trimmed"} {
 		r, err := m.zue.newClient(kgo.RecordPartitioner(kgo.ManualPartitioner())).ProduceSync(oneCall(t), &kgo.Record{Topic: topic}).First()

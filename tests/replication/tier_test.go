@@ -286,7 +286,7 @@ func testTieredLikeLocal(t *testing.T, s3 *seaweed.Server, prefix string) {
 		u.waitEqual()
 		r := run(t, append(command, "--nodes", wiped.Address())...)
 		require.Zero(t, r.Code, r.Stderr)
-		require.Regexp(t, `the same: |^local\n$|bytes +tiered`, r.Stdout+r.Stderr)
+		require.Regexp(t, `the same: |^local$|bytes +tiered`, r.Stdout+r.Stderr)
 	}
 
 	times := []int64{0, began + 215, began + 333, began + 10*rounds + 20}
