@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"io"
 	"slices"
-	"strings"
 
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
@@ -87,7 +86,7 @@ func CheckNotReplaced(ctx context.Context, b bucket.Bucket, cluster uint64) erro
 		return err
 	}
 	key := repository.MarkKey(repository.Cluster(cluster))
-	replaced := ReplacedError{Mark: strings.TrimSuffix(b.String(), "/") + "/" + key}
+	replaced := ReplacedError{Mark: bucket.Join(b, key)}
 	if json.Unmarshal(description, &replaced.Promotion) != nil || replaced.Former != cluster {
 		return fmt.Errorf("%w: %s", repository.ErrDamaged, replaced.Mark)
 	}

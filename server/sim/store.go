@@ -189,6 +189,9 @@ func (r remote) List(ctx context.Context, dir, afterKey string) ([]bucket.Object
 
 // Delete checks that the caller may delete the objects, and deletes them. Sometimes it deletes only a part, and fails.
 func (r remote) Delete(ctx context.Context, keys []string) error {
+	if len(keys) == 0 {
+		return nil
+	}
 	// If the bucket's file system is not mounted, the node sees a local directory instead.
 	if local := r.runningTask().localDir(); local != nil {
 		return local.Delete(ctx, keys)

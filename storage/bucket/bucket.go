@@ -22,10 +22,26 @@ type Bucket interface {
 	// List returns the objects whose keys begin with dir and a slash, and are greater than after. They are sorted by
 	// key.
 	List(ctx context.Context, dir, after string) ([]Object, error)
-	// Delete deletes objects, in any order. They need not exist.
+	// Delete deletes objects, in any order. They need not exist, and keys may be empty.
 	Delete(ctx context.Context, keys []string) error
-	// String returns the location for messages, such as s3://name/prefix.
+	// String returns the location for messages, such as s3://name/prefix. A URL may end with options, so use [Join] to
+	// append a key.
 	String() string
+}
+
+// CutOptions splits a location such as s3://name/prefix?region=auto before its question mark. options is empty if the
+// location has none, or if it is the path of a directory.
+func CutOptions(location string) (path, options string) {
+	if i := strings.Index(location, "?"); i >= 0 && strings.Contains(location[:i], "://") {
+		return location[:i], location[i:]
+	}
+	return location, ""
+}
+
+// Join returns the location of an object or a folder in b.
+func Join(b Bucket, key string) string {
+	path, options := CutOptions(b.String())
+	return strings.TrimSuffix(path, "/") + "/" + key + options
 }
 
 // Object describes an object in the result of [Bucket.List].

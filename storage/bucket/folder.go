@@ -51,6 +51,4 @@ func (f folder) Delete(ctx context.Context, keys []string) error {
 }
 
 // String implements [Bucket].
-func (f folder) String() string {
-	return strings.TrimSuffix(f.parent.String(), "/") + "/" + strings.TrimSuffix(f.prefix, "/")
-}
+func (f folder) String() string { return Join(f.parent, strings.TrimSuffix(f.prefix, "/")) }

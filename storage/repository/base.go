@@ -129,7 +129,8 @@ func (b *BaseBackup) isManual() bool { return b.Cluster == 0 }
 // SplitLocation splits a location of the form <repository>/base/<name> into the repository and the name of the base
 // backup. Any other location is returned unchanged, with an empty name.
 func SplitLocation(location string) (repository, name string) {
-	dir, name := path.Split(location)
+	whole, options := bucket.CutOptions(location)
+	dir, name := path.Split(whole)
 	// The leading "/" lets the relative path "base/<name>" match too. It is removed again below.
 	repository, found := strings.CutSuffix("/"+dir, "/"+baseDir+"/")
 	if !found || !baseName.MatchString(name) {
@@ -138,7 +139,7 @@ func SplitLocation(location string) (repository, name string) {
 	if repository == "" {
 		return ".", name
 	}
-	return cmp.Or(repository[1:], "/"), name
+	return cmp.Or(repository[1:], "/") + options, name
 }
 
 // parseBaseKey returns the base backup that a manifest's key names, without reading the manifest. It returns false for

@@ -188,10 +188,11 @@ func listNumbers(ctx context.Context, b bucket.Bucket, dir string, bits int) (nu
 	return numbers, err
 }
 
-// Delete deletes the folder's bundles, and the leftovers of their interrupted uploads.
+// Delete deletes the folder's bundles, and the leftovers of their interrupted uploads. It calls the bucket's Delete
+// even if there are none, so that the bucket can remove the empty folder.
 func (f Folder) Delete(ctx context.Context, b bucket.Bucket) error {
 	objects, err := b.List(ctx, f.String(), "")
-	if err != nil || len(objects) == 0 {
+	if err != nil {
 		return err
 	}
 	keys := make([]string, len(objects))

@@ -18,7 +18,8 @@ const maxMarkBytes = 4 << 10
 // is that repository already, it returns b.
 func PromotedFolder(b bucket.Bucket, c Cluster) bucket.Bucket {
 	name := folderName(c)
-	if strings.HasSuffix(strings.TrimSuffix(b.String(), "/"), "/"+name) {
+	path, _ := bucket.CutOptions(b.String())
+	if strings.HasSuffix(strings.TrimSuffix(path, "/"), "/"+name) {
 		return b
 	}
 	return bucket.Folder(b, name)

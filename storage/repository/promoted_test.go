@@ -55,3 +55,24 @@ func TestPromotedFolderIsARepositoryOfItsOwn(t *testing.T) {
 		require.Equal(t, cluster == 7, acquired)
 	}
 }
+
+// namedBucket is a bucket of which only the location matters.
+type namedBucket struct {
+	bucket.Bucket
+	location string
+}
+
+func (b namedBucket) String() string { return b.location }
+
+func TestOptionsStayAtTheEndOfALocation(t *testing.T) {
+	const options, base = "?endpoint=https://host/s3&profile=old", "000001-20260101T000000.000Z"
+	top := namedBucket{location: "s3://name/prefix" + options}
+	folder := repository.PromotedFolder(top, 7)
+	require.Equal(t, "s3://name/prefix/cluster-0000000000000007"+options, folder.String())
+	require.Equal(t, folder, repository.PromotedFolder(folder, 7))
+	require.Equal(t, top.location, repository.ConfiguredLocation(folder.String(), 7))
+
+	location, name := repository.SplitLocation("s3://name/prefix/base/" + base + options)
+	require.Equal(t, []string{top.location, base}, []string{location, name})
+	require.Equal(t, "/why?/a", bucket.Folder(bucket.Dir{Path: "/why?"}, "a").String())
+}

@@ -101,8 +101,9 @@ func ConfiguredLocation(location string, c Cluster) string {
 	if location == folderName(c) {
 		return "."
 	}
-	if parent, isFolder := strings.CutSuffix(location, "/"+folderName(c)); isFolder {
-		return cmp.Or(parent, "/")
+	path, options := bucket.CutOptions(location)
+	if parent, isFolder := strings.CutSuffix(path, "/"+folderName(c)); isFolder {
+		return cmp.Or(parent, "/") + options
 	}
 	return location
 }
