@@ -212,7 +212,8 @@ func TestProducersAfterPromotion(t *testing.T) {
 
 	p = standby.dial()
 	require.True(t, p.batch(produced(idempotent, 0, 0, "a")).Duplicate)
-	p.sendBatch(produced(idempotent, 0, 2, "c"))
+	require.False(t, p.batch(produced(idempotent, 0, 2, "c")).Duplicate)
+	p.sendBatch(produced(idempotent, 0, 4, "e"))
 	p.refused(wire.CodeSequenceGap)
 
 	consumer := kafkaClient(t, standby.addr, kgo.ConsumeTopics("orders"), kgo.FetchIsolationLevel(kgo.ReadCommitted()))

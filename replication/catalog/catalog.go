@@ -133,6 +133,7 @@ func New(maxPartitions int, defaults Policy) *Catalog {
 		topics:       &c.topics,
 		clock:        &c.clock,
 		transactions: &c.transactions,
+		promotions:   &c.promotions,
 		maxPairs:     MaxProducers,
 	}
 	c.all = []table{

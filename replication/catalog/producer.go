@@ -96,6 +96,7 @@ type producerTable struct {
 	topics       *topicTable
 	clock        *clockTable
 	transactions *transactionTable
+	promotions   *promotionTable
 	maxPairs     int // MaxProducers, except in tests
 
 	ids versioned[idSpace] // determines which producer ids the log issues
@@ -131,7 +132,8 @@ type producerEdit struct {
 // the references to the other tables.
 func (t *producerTable) reset(from *origin) {
 	*t = producerTable{
-		log: t.log, topics: t.topics, clock: t.clock, transactions: t.transactions, maxPairs: t.maxPairs,
+		log: t.log, topics: t.topics, clock: t.clock, transactions: t.transactions, promotions: t.promotions,
+		maxPairs:       t.maxPairs,
 		fullyLoaded:    from.fullyLoaded,
 		byPair:         map[producerPartition]*producer{},
 		evictionFloors: map[evictionScope]uint64{},
@@ -347,7 +349,8 @@ func (t *producerTable) pairs() []producerPartition {
 //   - The batch is rejected: the error wraps [ErrUnknownProducer], [ErrFenced], [ErrGap] or [ErrSequenceTooOld].
 //
 // Sequence numbers start at 0 in each partition and each epoch. A producer whose state was evicted may continue with
-// any number. If a topic was deleted and recreated, a producer may continue where it was.
+// any number. If a topic was deleted and recreated, a producer may continue where it was. A producer from before a
+// promotion may skip ahead with its first batch in each partition, unless that batch is transactional.
 func (c *Catalog) CheckProducer(
 	sender UserHash, partition uint32, h *batch.Header,
 ) (first, index uint64, duplicate bool, err error) {
@@ -367,11 +370,12 @@ func (c *Catalog) CheckProducer(
 			}
 		}
 	}
-	return 0, 0, false, state.checkNextBatch(h)
+	return 0, 0, false, c.producers.checkNextBatch(&state, h)
 }
 
 // checkWithoutState checks a batch from an idempotent producer of which no batch is remembered in this partition. A new
-// producer must start at sequence 0, but one whose state was evicted, or whose topic was recreated, may continue.
+// producer must start at sequence 0, but one whose state was evicted, whose topic was recreated, or whose batches a
+// promotion may have lost, may continue.
 func (t *producerTable) checkWithoutState(partition uint32, h *batch.Header) error {
 	issueOrder, issued := t.issueOrder(h.ProducerID)
 	// When their id is refused, Kafka's clients do not request a new one. They raise the epoch, and start again at 0.
@@ -383,7 +387,8 @@ func (t *producerTable) checkWithoutState(partition uint32, h *batch.Header) err
 		return nil
 	}
 	maybeEvicted := issueOrder < t.neverEvictedFrom(producerPartition{h.ProducerID, partition})
-	if maybeEvicted || t.continuesInRecreatedTopic(partition, h) {
+	former := t.stateBeforeRecreation(producerPartition{h.ProducerID, partition})
+	if maybeEvicted || former.isContinuedBy(h) || t.followsLostBatches(&former, h) {
 		return nil
 	}
 	return sequenceError(h, ErrGap, ": the producer has appended nothing yet")
@@ -391,9 +396,11 @@ func (t *producerTable) checkWithoutState(partition uint32, h *batch.Header) err
 
 // checkNextBatch checks that a batch continues the producer's sequence numbers, or begins a newer epoch at sequence 0.
 // The caller has found no duplicate among the remembered batches.
-func (p *producer) checkNextBatch(h *batch.Header) error {
+func (t *producerTable) checkNextBatch(p *producer, h *batch.Header) error {
 	next := p.nextSequence()
 	switch {
+	case t.followsLostBatches(p, h):
+		return nil
 	case h.ProducerEpoch < p.epoch:
 		return sequenceError(h, ErrFenced, " (epoch %d, not %d)", p.epoch, h.ProducerEpoch)
 	case h.ProducerEpoch > p.epoch && h.BaseSequence != 0:
@@ -401,9 +408,10 @@ func (p *producer) checkNextBatch(h *batch.Header) error {
 	case h.ProducerEpoch > p.epoch, h.BaseSequence == next:
 		return nil
 	}
-	// If the batch ends before the oldest remembered one, nobody can tell whether it is a duplicate.
+	// If the batch ends before the oldest remembered one, nobody can tell whether it is a duplicate. Kafka's clients
+	// take that error for a success, so a batch that may have been skipped must not get it.
 	end := wrapSequence(int64(h.BaseSequence) + int64(h.Count))
-	if sequenceDistance(p.batches[0].baseSequence, end) <= 0 {
+	if sequenceDistance(p.batches[0].baseSequence, end) <= 0 && !t.mayHaveSkipped(p) {
 		return sequenceError(h, ErrSequenceTooOld, " (next sequence: %d)", next)
 	}
 	return sequenceError(h, ErrGap, ", or the batch was sent before with other records (next sequence: %d)", next)

@@ -41,16 +41,20 @@ func (t *producerTable) markDeleted(nameHashes map[uint32]uint32) {
 	t.states = slices.DeleteFunc(t.states, replaced)
 }
 
-// continuesInRecreatedTopic reports whether a batch follows or repeats one of the last batches that its producer sent
-// to the same partition before the topic was deleted and created again.
-func (t *producerTable) continuesInRecreatedTopic(partition uint32, h *batch.Header) bool {
-	topic, found := t.topics.topicOf(partition, inLatest)
+// stateBeforeRecreation returns the state that a producer had in the same partition before the topic was deleted and
+// created again. The result may have no batches.
+func (t *producerTable) stateBeforeRecreation(k producerPartition) producer {
+	topic, found := t.topics.topicOf(k.partition, inLatest)
 	if !found {
-		return false
+		return producer{}
 	}
-	nameHash := partitionNameHash(topic.Name, slices.Index(topic.Partitions, partition))
-	p := t.byPair[deletedPair(h.ProducerID, nameHash)]
-	if p == nil || p.epoch != h.ProducerEpoch {
+	nameHash := partitionNameHash(topic.Name, slices.Index(topic.Partitions, k.partition))
+	return t.latest(deletedPair(k.id, nameHash))
+}
+
+// isContinuedBy reports whether a batch follows or repeats one of the producer's last batches.
+func (p *producer) isContinuedBy(h *batch.Header) bool {
+	if p.batchCount == 0 || p.epoch != h.ProducerEpoch {
 		return false
 	}
 	repeats := slices.ContainsFunc(p.recentBatches(), func(b storedBatch) bool {
