@@ -21,6 +21,7 @@ import (
 	"github.com/zue-log/zue/storage/bucket"
 	"github.com/zue-log/zue/storage/repository"
 	"github.com/zue-log/zue/tests/harness/member"
+	"github.com/zue-log/zue/tests/harness/s3mock"
 	"github.com/zue-log/zue/tests/harness/tiered"
 	"github.com/zue-log/zue/tests/wiretest"
 )
@@ -289,4 +290,15 @@ func TestBackupWithCertificateIsPrivate(t *testing.T) {
 		}
 		return err
 	}))
+}
+
+func TestBackupWaitsForTheBucket(t *testing.T) {
+	provider := s3mock.Start(t, "key")
+	provider.SetEnvironment(t)
+	port, _ := startServer(t, "a")
+	var stdout, stderr bytes.Buffer
+	args := []string{"backup", "--nodes", "127.0.0.1:" + port, "s3://backups/zue?region=auto"}
+	require.Equal(t, exitOK, run(t.Context(), args, nil, &stdout, provider.RecoverOnMessage(&stderr)), "%s", &stderr)
+	require.Regexp(t, "^zue-client: waiting for the bucket, .*: 503 SlowDown", stderr.String())
+	require.Regexp(t, `s3://backups/zue/base/[\w.-]+\?region=auto`, stdout.String())
 }

@@ -9,11 +9,14 @@
 package backup
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -29,6 +32,8 @@ const (
 	lockName = ".lock"
 	// parallel is the number of segments that are written at a time.
 	parallel = 4
+	// defaultKeepAlive is the default of Options.KeepAlive.
+	defaultKeepAlive = 15 * time.Second
 )
 
 // ErrBehind says that a server does not have all records of an earlier backup.
@@ -44,6 +49,8 @@ type Options struct {
 	// Progress, if it is not nil, is called before the first byte and after each part. done and total are bytes that
 	// the server sends. The first call returns before all others; these may be concurrent.
 	Progress func(done, total int64)
+	// KeepAlive is how often a backup to object storage shows the server that it is still running. 0 means 15 seconds.
+	KeepAlive time.Duration
 }
 
 // Result describes a backup.
@@ -143,6 +150,9 @@ func ToBucket(ctx context.Context, from *client.Backup, to bucket.Bucket, o Opti
 			return Result{}, err
 		}
 		defer unlock()
+	} else {
+		stop := keepAlive(ctx, from, cmp.Or(o.KeepAlive, defaultKeepAlive))
+		defer stop()
 	}
 	contents, err := repository.List(ctx, to, repository.Transfer{Parallel: parallel})
 	if err != nil {
@@ -161,10 +171,10 @@ func ToBucket(ctx context.Context, from *client.Backup, to bucket.Bucket, o Opti
 	if err != nil {
 		return Result{}, wrapDamage(from, fmt.Errorf("write to %s: %w", to, err))
 	}
-	r := Result{Path: pathOf(to, base), EndOffset: from.EndOffset(), Bytes: base.Size(), Copied: sent}
+	r := Result{Path: bucket.Join(to, base.Key()), EndOffset: from.EndOffset(), Bytes: base.Size(), Copied: sent}
 	first := firstKept(contents.BaseBackups, o.Keep)
 	for _, old := range contents.BaseBackups[:first] {
-		r.Removed = append(r.Removed, pathOf(to, old))
+		r.Removed = append(r.Removed, bucket.Join(to, old.Key()))
 	}
 	now := time.Now()
 	// Prune deletes unfinished files only when they are StrayAge old. In a locked directory, they all come from
@@ -176,6 +186,28 @@ func ToBucket(ctx context.Context, from *client.Backup, to bucket.Bucket, o Opti
 		return r, fmt.Errorf("remove old backups: %w", err)
 	}
 	return r, nil
+}
+
+// keepAlive reads a byte of the backup at each interval, until stop is called. The server ends a backup that is idle
+// for a minute, but a request to object storage may wait longer for the end of an outage.
+func keepAlive(ctx context.Context, from *client.Backup, interval time.Duration) (stop func()) {
+	file := slices.IndexFunc(from.Files(), func(f storage.SnapshotFile) bool { return f.Size > 0 })
+	stopped := make(chan struct{})
+	var reader sync.WaitGroup
+	reader.Go(func() {
+		for {
+			select {
+			case <-stopped:
+				return
+			case <-time.After(interval):
+				_ = from.ReadAt(ctx, file, make([]byte, 1), 0) // the next read of the copy returns the same error
+			}
+		}
+	})
+	return func() {
+		close(stopped)
+		reader.Wait()
+	}
 }
 
 func clusterOf(ctx context.Context, from *client.Backup) (cluster repository.Cluster, err error) {
@@ -197,10 +229,6 @@ func checkAhead(contents *repository.Contents, from *client.Backup, origin repos
 		}
 	}
 	return nil
-}
-
-func pathOf(b bucket.Bucket, base *repository.BaseBackup) string {
-	return b.String() + "/" + base.Key()
 }
 
 // firstKept returns the index of the oldest base backup to retain so that keep undamaged ones remain. If keep is 0, all

@@ -10,17 +10,21 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
 
 	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/rebuild"
 	"github.com/zue-log/zue/server"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/bucket"
 	"github.com/zue-log/zue/storage/repository"
+	"github.com/zue-log/zue/tests/harness"
 	"github.com/zue-log/zue/tests/harness/member"
+	"github.com/zue-log/zue/tests/wiretest"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -282,4 +286,43 @@ func TestBackupOfShorterLogIsRefused(t *testing.T) {
 	_, err = ToBucket(t.Context(), behind, bucket.Dir{Path: dir}, Options{Keep: 1})
 	require.ErrorIs(t, err, ErrBehind)
 	verify(t, ahead.Path, 2)
+}
+
+// stalledBucket is object storage whose listings first call a function.
+type stalledBucket struct {
+	bucket.Bucket
+	stall func()
+}
+
+func (b stalledBucket) List(ctx context.Context, dir, after string) ([]bucket.Object, error) {
+	b.stall()
+	return b.Bucket.List(ctx, dir, after)
+}
+
+func TestBackupStaysAliveWhileTheBucketStalls(t *testing.T) {
+	var reads atomic.Int64
+	proxy := wiretest.Start(t, wiretest.Options{Script: func(_ int, f wire.Frame) *wiretest.Action {
+		if f.Type == wire.TypeSnapshotReadRequest {
+			reads.Add(1)
+		}
+		return nil
+	}})
+	proxy.Append(nil, []byte("value"))
+	c, err := client.Dial(t.Context(), []string{proxy.Address()}, client.Options{})
+	require.NoError(t, err)
+	defer c.Close()
+	from, err := c.Backup(t.Context())
+	require.NoError(t, err)
+	defer from.Close()
+	to := stalledBucket{bucket.Dir{Path: t.TempDir()}, func() {
+		harness.Eventually(t, "reads during the stall", func() error {
+			if reads.Load() < 3 {
+				return errors.New("too few")
+			}
+			return nil
+		})
+	}}
+	r, err := ToBucket(t.Context(), from, to, Options{KeepAlive: time.Millisecond})
+	require.NoError(t, err)
+	verify(t, r.Path, 1)
 }

@@ -26,11 +26,12 @@ const azureAPIVersion = "2021-12-02"
 // azureService is a container of Azure Blob Storage. Each object is a block blob.
 type azureService struct{ *azureAccount }
 
-// openAzure returns a client for the named Azure container, with credentials from the environment.
-func openAzure(_ context.Context, name string, dial dialFunc) (service, error) {
+// openAzure returns a client for the named Azure container, with the credentials that the options or the environment
+// name.
+func openAzure(_ context.Context, name string, o options, dial dialFunc) (service, error) {
 	transport := http.DefaultTransport.(*http.Transport).Clone()
 	dial.configure(transport)
-	account, err := openAzureAccount(name, &container.ClientOptions{ClientOptions: azcore.ClientOptions{
+	account, err := openAzureAccount(name, o, &container.ClientOptions{ClientOptions: azcore.ClientOptions{
 		Transport:       objectClient{transport.RoundTrip},
 		Retry:           policy.RetryOptions{MaxRetries: -1}, // no retries in the SDK: remote.try does them
 		PerCallPolicies: []policy.Policy{versionPolicy{}},
@@ -129,6 +130,7 @@ func (s azureService) list(ctx context.Context, l listing, token pageToken) (pag
 	for _, item := range out.Segment.BlobItems {
 		// An account with a hierarchical namespace also lists its directories.
 		if valueOf(item.Metadata["hdi_isfolder"]) == "true" {
+			p.objects = append(p.objects, bucket.Object{Key: valueOf(item.Name) + "/"})
 			continue
 		}
 		properties := valueOf(item.Properties)

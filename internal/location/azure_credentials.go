@@ -1,6 +1,7 @@
 package location
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -42,10 +43,18 @@ type azureAccount struct {
 	connectionString string // of current; empty for an identity, whose tokens the SDK renews
 }
 
-// openAzureAccount creates the client for a container. It uses the first credentials that the environment offers: a
-// file with a connection string, a connection string, an account key, or else a Microsoft Entra ID identity.
-func openAzureAccount(containerName string, options *container.ClientOptions) (*azureAccount, error) {
-	a := &azureAccount{containerName: containerName, options: options, file: os.Getenv(connectionFileVariable)}
+// openAzureAccount creates the client for a container. Unless the location's options name the account, it uses the
+// first credentials that the environment offers: a file with a connection string, a connection string, an account key,
+// or else a Microsoft Entra ID identity.
+func openAzureAccount(containerName string, o options, client *container.ClientOptions) (*azureAccount, error) {
+	a := &azureAccount{containerName: containerName, options: client}
+	if o["account"] != "" && o["connection-string-file"] != "" {
+		return nil, errors.New("must not have both account and connection-string-file, which names the account itself")
+	}
+	if o["account"] != "" {
+		return a, a.useIdentity(o["account"])
+	}
+	a.file = cmp.Or(o["connection-string-file"], os.Getenv(connectionFileVariable))
 	account, key := os.Getenv(accountVariable), os.Getenv("AZURE_STORAGE_KEY")
 	switch {
 	case a.file != "":
@@ -79,7 +88,7 @@ func (a *azureAccount) useIdentity(account string) error {
 func (a *azureAccount) readFile() error {
 	data, err := os.ReadFile(a.file)
 	if err != nil { // not wrapped, because callers take fs.ErrNotExist for a missing object
-		return fmt.Errorf("%s: %v", connectionFileVariable, err)
+		return fmt.Errorf("read the file with the connection string: %v", err)
 	}
 	return a.useConnectionString(strings.TrimSpace(string(data)))
 }

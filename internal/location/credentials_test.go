@@ -131,4 +131,9 @@ func TestAzureManagedIdentity(t *testing.T) {
 	b, err := location.OpenAt(t.Context(), "azblob://tests/zue", server.Listener.Addr().String())
 	require.NoError(t, err)
 	require.Equal(t, "account.blob.core.windows.net/tests/zue/a/1 Bearer the-token", string(get(t, b, "a/1", 0, -1)))
+
+	t.Setenv("AZURE_STORAGE_CONNECTION_STRING", "AccountName=account;AccountKey=a2V5")
+	b, err = location.OpenAt(t.Context(), "azblob://tests/zue?account=other", server.Listener.Addr().String())
+	require.NoError(t, err)
+	require.Equal(t, "other.blob.core.windows.net/tests/zue/a/1 Bearer the-token", string(get(t, b, "a/1", 0, -1)))
 }

@@ -8,6 +8,8 @@ import (
 	"io"
 	"io/fs"
 	"net/http"
+
+	"github.com/zue-log/zue/storage/bucket"
 )
 
 // objectResponse is the response to a request for an object or a range of it. A missing header is an empty string.
@@ -32,7 +34,7 @@ func (b *remote) Get(ctx context.Context, key string, offset, length int64) (io.
 	if err := b.confirmMissing(ctx, key, err); err != nil {
 		return nil, err
 	}
-	return nil, fmt.Errorf("read %s/%s: %w", b, key, fs.ErrNotExist)
+	return nil, fmt.Errorf("read %s: %w", bucket.Join(b, key), fs.ErrNotExist)
 }
 
 // download reads a byte range of an object, and resumes with a new request if the connection breaks.
@@ -101,9 +103,13 @@ func (d *download) Read(p []byte) (int, error) {
 	if d.bytesLeft > 0 { // negative if the download has no length limit
 		p = p[:min(int64(len(p)), d.bytesLeft)]
 	}
-	n := 0
+	var n int
+	var err error
 	if !d.finished() && d.connected() {
-		n, _ = d.readBody(p) // an error disconnects the download, which is resumed below
+		n, err = d.readBody(p) // an error disconnects the download, which is resumed below
+	}
+	if errors.Is(err, errSilent) && d.bucket.patience != nil {
+		d.bucket.patience.announce(d.bucket.explain("read", d.key, errSilent, nil))
 	}
 	if d.finished() {
 		return n, io.EOF
@@ -112,7 +118,7 @@ func (d *download) Read(p []byte) (int, error) {
 		return n, nil
 	}
 	// The response has failed, and no bytes were read. Request the rest of the object, with retries.
-	err := d.bucket.try(d.ctx, "read", d.key, func() (err error) {
+	err = d.bucket.try(d.ctx, "read", d.key, func() (err error) {
 		if err := d.open(); err != nil {
 			return err
 		}

@@ -13,3 +13,8 @@ func OpenAt(ctx context.Context, location, address string) (bucket.Bucket, error
 		return new(net.Dialer).DialContext(ctx, network, address)
 	})
 }
+
+// OpenWith is like Open, but gets its connections from dial.
+func OpenWith(ctx context.Context, location string, dial dialFunc) (bucket.Bucket, error) {
+	return open(ctx, location, false, dial)
+}

@@ -300,3 +300,32 @@ func TestCheckLeavesOtherObjectsAlone(t *testing.T) {
 	require.Equal(t, []string{other}, keys(t, b, "check", ""))
 	require.Equal(t, []string{"tier/1"}, keys(t, b, "tier", ""))
 }
+
+func TestDirectoryBucketIsRefused(t *testing.T) {
+	startProvider(t, wellBehaved)
+	for _, name := range []string{"zue--usw2-az1--x-s3", "zue--usw2-az1--xa-s3"} {
+		_, err := location.Open(t.Context(), "s3://"+name+"/prefix", false)
+		require.ErrorContains(t, err, "a directory bucket of S3 Express One Zone")
+	}
+}
+
+func TestFallbackDoesNotHideTheFirstRefusal(t *testing.T) {
+	b := openProvider(t, startProvider(t, func(w http.ResponseWriter, r *http.Request, _ *fakeS3) {
+		if parameter("list-type")(r) || withoutMD5(http.MethodPut)(r) {
+			refuse(w, r, 400, "TheCause")
+		} else {
+			refuse(w, r, 405, "MethodNotAllowed")
+		}
+	}))
+	_, err := b.List(t.Context(), "a", "a/1")
+	require.Regexp(t, "405 MethodNotAllowed.*400 TheCause", err)
+	require.Regexp(t, "405 MethodNotAllowed.*400 TheCause", put(t, b, "a/1", []byte{1}))
+}
+
+func TestErrorNamesTheRightRegion(t *testing.T) {
+	b := openProvider(t, startProvider(t, func(w http.ResponseWriter, r *http.Request, _ *fakeS3) {
+		w.Header().Set("X-Amz-Bucket-Region", "eu-west-1")
+		refuse(w, r, 301, "PermanentRedirect")
+	}))
+	require.ErrorContains(t, put(t, b, "a/1", []byte{1}), "?region=eu-west-1")
+}

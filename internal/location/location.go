@@ -1,5 +1,5 @@
 // Package location opens the bucket that a user has named: s3://name/prefix, azblob://container/prefix, file:///dir, or
-// the path of a directory.
+// the path of a directory. The URL of an object store may end with options, such as ?region=eu-west-1.
 package location
 
 import (
@@ -24,7 +24,7 @@ var (
 var ErrSyntax = errors.New("must be s3://name/prefix, azblob://container/prefix or file:///directory")
 
 // services maps the URL scheme of each object store to the function that opens a bucket in it.
-var services = map[string]func(ctx context.Context, name string, dial dialFunc) (service, error){
+var services = map[string]func(ctx context.Context, name string, o options, dial dialFunc) (service, error){
 	"s3":     openS3,
 	"azblob": openAzure,
 }
@@ -34,10 +34,11 @@ func IsURL(location string) bool { return scheme.MatchString(location) }
 
 // Open returns a client for the bucket at location, which is a URL such as s3://name/prefix, or a local directory. It
 // sends no request yet. The flag private applies only to a directory, and makes new files readable only by their owner.
-// Endpoints and credentials come from the environment: see docs/guides/providers.md. Errors do not quote the location,
-// because a mistyped one may contain a secret.
+// Endpoints and credentials come from the URL's options and the environment: see docs/guides/providers.md. Errors do
+// not quote the location, because a mistyped one may contain a secret. Requests fail soon, unless ctx comes from
+// [WithPatience].
 func Open(ctx context.Context, location string, private bool) (bucket.Bucket, error) {
-	dialer := &net.Dialer{Timeout: stallTimeout}
+	dialer := &net.Dialer{Timeout: silenceLimit}
 	return open(ctx, location, private, dialer.DialContext)
 }
 
@@ -50,10 +51,12 @@ func open(ctx context.Context, location string, private bool, dial dialFunc) (bu
 	u, err := url.Parse(location)
 	switch {
 	case strings.Contains(location, "@") && !strings.HasPrefix(location, "file:///"),
-		strings.ContainsAny(location, "?#"):
-		return nil, errors.New("must not have credentials or options: set AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_ENDPOINT_URL instead, " +
+		strings.Contains(location, "#"):
+		return nil, errors.New("must not have credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY instead, " +
 			"or AZURE_STORAGE_CONNECTION_STRING for Azure")
 	case err != nil: // ends in ErrSyntax, because err would quote the URL
+	case u.Scheme == "file" && strings.Contains(location, "?"):
+		return nil, errors.New("must not have options, because it is a directory")
 	case u.Scheme == "file" && strings.HasPrefix(location, "file:///"):
 		return bucket.Dir{Path: filepath.Clean(u.Path), Private: private}, nil
 	case services[u.Scheme] != nil && bucketName.MatchString(u.Host):
@@ -62,11 +65,20 @@ func open(ctx context.Context, location string, private bool, dial dialFunc) (bu
 		if prefix != "" && slices.ContainsFunc(strings.Split(prefix, "/"), odd) {
 			return nil, ErrSyntax
 		}
-		s, err := services[u.Scheme](ctx, u.Host, dial)
+		o, err := parseOptions(u)
 		if err != nil {
 			return nil, err
 		}
-		return &remote{service: s, scheme: u.Scheme, name: u.Host, prefix: prefix}, nil
+		s, err := services[u.Scheme](ctx, u.Host, o, dial)
+		if err != nil {
+			return nil, err
+		}
+		b := &remote{service: s, scheme: u.Scheme, name: u.Host, prefix: prefix, options: o}
+		b.patience, _ = ctx.Value(patienceKey{}).(*patience)
+		if u.Scheme == "azblob" {
+			b.emptyFolders = &emptyFolders{keys: map[string]bool{}}
+		}
+		return b, nil
 	}
 	return nil, ErrSyntax
 }

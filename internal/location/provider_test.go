@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"crypto/md5"
 	"crypto/sha256"
+	"crypto/tls"
 	"encoding/base64"
 	"encoding/pem"
 	"encoding/xml"
@@ -42,6 +43,9 @@ type fakeS3 struct {
 	objects map[string][]byte
 }
 
+// providerTLS has the certificate that the environment trusts after startProvider.
+var providerTLS *tls.Config
+
 // startProvider starts an S3 server with a habit, points the environment at it, and returns its address. It uses TLS,
 // because only then does the SDK use trailing checksums.
 func startProvider(t *testing.T, h habit) string {
@@ -49,6 +53,7 @@ func startProvider(t *testing.T, h habit) string {
 	server := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { h(w, r, store) }))
 	server.Config.ErrorLog = log.New(io.Discard, "", 0)
 	server.StartTLS()
+	providerTLS = server.TLS
 	t.Cleanup(server.Close)
 	ca := filepath.Join(t.TempDir(), "ca.pem")
 	writeFile(t, ca, string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: server.Certificate().Raw})))

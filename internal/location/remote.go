@@ -10,6 +10,7 @@ import (
 	"path"
 	"slices"
 	"strings"
+	"sync/atomic"
 
 	"golang.org/x/sync/errgroup"
 
@@ -77,10 +78,16 @@ type pageToken struct {
 type remote struct {
 	service              service
 	scheme, name, prefix string
+	options              options
+	patience             *patience     // nil if requests must fail soon
+	emptyFolders         *emptyFolders // nil if the store's folders disappear by themselves
+	hasResponded         atomic.Bool   // the store has responded to a request, so its endpoint is not mistyped
 }
 
 // String implements [bucket.Bucket].
-func (b *remote) String() string { return b.scheme + "://" + path.Join(b.name, b.prefix) }
+func (b *remote) String() string {
+	return b.scheme + "://" + path.Join(b.name, b.prefix) + b.options.String()
+}
 
 func (b *remote) wholeKey(key string) string { return path.Join(b.prefix, key) }
 
@@ -174,11 +181,15 @@ func (b *remote) listPages(ctx context.Context, name string, l listing) ([]bucke
 		}
 		objects = append(objects, p.objects...)
 		token = p.next
-		if token == (pageToken{}) {
-			return objects, nil
+		if token != (pageToken{}) {
+			continue
 		}
+		if b.emptyFolders != nil {
+			b.emptyFolders.addListed(l, objects)
+		}
+		return objects, nil
 	}
-	return nil, fmt.Errorf("list %s/%s: the provider returns the same page again and again", b, name)
+	return nil, fmt.Errorf("list %s: the provider returns the same page again and again", bucket.Join(b, name))
 }
 
 // check returns an error if a page of a bucket listing has a key outside prefix, or an object without a modification
@@ -225,6 +236,9 @@ func (b *remote) Delete(ctx context.Context, keys []string) error {
 		if err := b.deleteEach(ctx, b.deleteBatch(ctx, batch)); err != nil {
 			return err
 		}
+	}
+	if b.emptyFolders != nil {
+		b.removeEmptyFolders(ctx, keys)
 	}
 	return nil
 }

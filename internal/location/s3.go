@@ -20,11 +20,9 @@ import (
 	"github.com/aws/aws-sdk-go-v2/aws"
 	v4 "github.com/aws/aws-sdk-go-v2/aws/signer/v4"
 	awshttp "github.com/aws/aws-sdk-go-v2/aws/transport/http"
-	"github.com/aws/aws-sdk-go-v2/config"
 	"github.com/aws/aws-sdk-go-v2/service/s3"
 	"github.com/aws/aws-sdk-go-v2/service/s3/types"
 	"github.com/aws/smithy-go"
-	"github.com/aws/smithy-go/logging"
 	"github.com/aws/smithy-go/middleware"
 	smithyhttp "github.com/aws/smithy-go/transport/http"
 
@@ -37,6 +35,8 @@ const addressingVariable = "AWS_S3_ADDRESSING_STYLE"
 
 var (
 	tigrisHost = regexp.MustCompile(`(^|\.)(tigris\.dev|t3\.storage\.dev)$`)
+	// directoryBucket matches the names that Amazon reserves for directory buckets and their access points.
+	directoryBucket = regexp.MustCompile(`--xa?-s3$`)
 
 	errNoNextPage = errors.New("the listing is incomplete, but does not say where it continues")
 )
@@ -61,18 +61,24 @@ type fallback struct{ needed atomic.Bool }
 
 // run sends an S3 request in its usual form. If isRefusal says that the provider has rejected that form, run sends the
 // alternative form, such as ListObjects instead of ListObjectsV2. Once the alternative has succeeded, later calls skip
-// the usual form.
+// the usual form. If the provider rejects both forms, the error has both responses, because either may be the cause.
 func (f *fallback) run(isRefusal func(error) bool, request func(alternative bool) error) error {
-	if !f.needed.Load() {
-		if err := request(false); !isRefusal(err) {
-			return err
-		}
+	if f.needed.Load() {
+		return request(true)
 	}
-	if err := request(true); err != nil {
-		return err
+	refusal := request(false)
+	if !isRefusal(refusal) {
+		return refusal
 	}
-	f.needed.Store(true)
-	return nil
+	err := request(true)
+	if err == nil {
+		f.needed.Store(true)
+	}
+	if response := *responseIn(err); response.status != 0 && err.Error() != refusal.Error() {
+		response.message += fmt.Sprintf(" (this was a second form of the request; the usual form got: %v)", refusal)
+		return &response
+	}
+	return err
 }
 
 // refusesPathStyle recognizes the errors with which Alibaba, Tencent and Huawei ask for the bucket's name in the host
@@ -94,20 +100,31 @@ func refusesForm(err error) bool {
 }
 
 // openS3 returns a client for the named S3 bucket. The endpoint, the credentials and the URL style (path or
-// virtual-hosted) come from the environment and the AWS configuration files.
-func openS3(ctx context.Context, name string, dial dialFunc) (service, error) {
-	client := awshttp.NewBuildableClient().WithTransportOptions(dial.configure)
+// virtual-hosted) come from the options, the environment and the AWS configuration files.
+func openS3(ctx context.Context, name string, o options, dial dialFunc) (service, error) {
+	if directoryBucket.MatchString(name) {
+		return nil, errors.New("must be a general purpose bucket: a directory bucket of S3 Express One Zone " +
+			"cannot list objects from a given key on, which Zue needs")
+	}
+	// The SDK's read timeout is per connection, and would also count the time in which Zue paces an upload.
+	client := awshttp.NewBuildableClient().WithTransportOptions(dial.configure).WithReadTimeout(0)
 	credentials, cfg, err := newS3Credentials(ctx, func(ctx context.Context) (aws.Config, error) {
-		return config.LoadDefaultConfig(ctx,
-			config.WithHTTPClient(client), config.WithLogger(logging.Nop{}), config.WithDefaultRegion("us-east-1"))
+		return loadAWSConfig(ctx, o, client)
 	})
 	if err != nil {
 		return nil, fmt.Errorf("read the configuration of the AWS SDK: %w", err)
 	}
+	credentials.profile = o["profile"]
 	s := &s3Service{name: name, credentials: credentials}
-	s.client = s3.NewFromConfig(cfg, s.configure)
+	s.client = s3.NewFromConfig(cfg, s.configure, func(sdk *s3.Options) {
+		sdk.BaseEndpoint = cmp.Or(optional(o["endpoint"]), sdk.BaseEndpoint)
+	})
 	s.endpoint = aws.ToString(s.client.Options().BaseEndpoint)
-	switch style := os.Getenv(addressingVariable); style {
+	style := o["addressing"]
+	if style == "" && o["profile"] == "" {
+		style = os.Getenv(addressingVariable)
+	}
+	switch style {
 	case "", "auto": // self-hosted servers seldom have a host name for each bucket
 		s.virtualHost.needed.Store(s.endpoint == "")
 	case "path", "virtual":
@@ -128,6 +145,7 @@ func (s *s3Service) configure(o *s3.Options) {
 	o.RetryMaxAttempts = 0
 	o.Credentials = s.credentials
 	o.HTTPClient = objectClient{o.HTTPClient.Do}
+	o.APIOptions = nil // limitCredentialRequests would end long transfers
 	o.APIOptions = append(o.APIOptions, func(stack *middleware.Stack) error {
 		portable := middleware.FinalizeMiddlewareFunc("ZuePortableRequest", makePortable)
 		return stack.Finalize.Insert(portable, "Signing", middleware.Before)
@@ -190,7 +208,8 @@ func s3Error(err error) error {
 		response.message = api.ErrorMessage()
 	}
 	if status == http.StatusMovedPermanently {
-		response.message = "the bucket is in another region: set AWS_REGION"
+		response.message = "the bucket is in another region: set AWS_REGION, or end the location with ?region=" +
+			cmp.Or(failed.Response.Header.Get("X-Amz-Bucket-Region"), "<region>")
 	}
 	return response
 }

@@ -1,7 +1,6 @@
 package location
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -10,7 +9,6 @@ import (
 	"time"
 
 	"github.com/aws/aws-sdk-go-v2/aws"
-	"github.com/aws/aws-sdk-go-v2/config"
 	"github.com/aws/aws-sdk-go-v2/credentials/processcreds"
 	"golang.org/x/sync/semaphore"
 )
@@ -22,8 +20,9 @@ const refusalInterval = 5 * time.Second
 // s3Credentials is a credentials provider that picks up rotated keys without a restart. The AWS SDK itself renews only
 // credentials that state when they expire, and reads its files only once.
 type s3Credentials struct {
-	load  func(context.Context) (aws.Config, error)
-	paths [2]string // of the credentials file and the config file
+	load    func(context.Context) (aws.Config, error)
+	profile string    // empty unless the location names one
+	paths   [2]string // of the credentials file and the config file
 	// current is the latest result of load. Only its credentials are used, so that editing the files cannot move a
 	// running server to another endpoint.
 	current atomic.Pointer[aws.Config]
@@ -38,10 +37,8 @@ type s3Credentials struct {
 func newS3Credentials(
 	ctx context.Context, load func(context.Context) (aws.Config, error),
 ) (*s3Credentials, aws.Config, error) {
-	c := &s3Credentials{load: load, reloading: semaphore.NewWeighted(1), paths: [2]string{
-		cmp.Or(os.Getenv("AWS_SHARED_CREDENTIALS_FILE"), config.DefaultSharedCredentialsFilename()),
-		cmp.Or(os.Getenv("AWS_CONFIG_FILE"), config.DefaultSharedConfigFilename()),
-	}}
+	c := &s3Credentials{load: load, reloading: semaphore.NewWeighted(1)}
+	c.paths[0], c.paths[1] = awsFiles()
 	c.contents = c.readFiles()
 	cfg, err := load(ctx)
 	c.current.Store(&cfg)
@@ -93,15 +90,25 @@ func (c *s3Credentials) available(ctx context.Context) bool {
 	return err == nil
 }
 
+// credentialsError says why there are no credentials. It does not wrap the cause, because remote.explain would keep
+// only the network error inside.
+type credentialsError struct{ error }
+
 // Retrieve implements [aws.CredentialsProvider].
 func (c *s3Credentials) Retrieve(ctx context.Context) (aws.Credentials, error) {
 	credentials, err := c.current.Load().Credentials.Retrieve(ctx)
-	if errors.As(err, new(*processcreds.ProviderError)) { // its text can contain the output of the process
-		return credentials, errors.New("credential_process has failed, or has printed something other than credentials")
-	}
-	if err != nil { // not wrapped, because remote.explain would keep only the network error inside
-		return credentials, fmt.Errorf(
+	switch {
+	case err == nil:
+		return credentials, nil
+	case errors.Is(err, errSilent):
+		return credentials, fmt.Errorf("get credentials: %w", errSilent)
+	case errors.As(err, new(*processcreds.ProviderError)): // its text can contain the output of the process
+		err = errors.New("credential_process has failed, or has printed something other than credentials")
+	case c.profile != "":
+		err = fmt.Errorf("no credentials for the profile %q: %v", c.profile, err)
+	default:
+		err = fmt.Errorf(
 			"no credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or give the machine a role: %v", err)
 	}
-	return credentials, nil
+	return credentials, credentialsError{err}
 }

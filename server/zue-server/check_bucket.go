@@ -36,7 +36,7 @@ The exit code is 1 if a check fails.`,
 			if !location.IsURL(args[0]) {
 				return valueError{fmt.Errorf("<location>: %w", location.ErrSyntax)}
 			}
-			b, err := location.Open(cmd.Context(), args[0], privateFiles)
+			b, err := location.Open(patientContext(cmd), args[0], privateFiles)
 			if err != nil {
 				return valueError{fmt.Errorf("<location>: %w", err)}
 			}

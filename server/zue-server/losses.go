@@ -60,7 +60,7 @@ func (r *rebuilder) checkLosses(ctx context.Context, src *rebuild.Source) error 
 A restore from the bucket is probably the better way, because the bucket has its own copy of each entry that was uploaded:
   zue-server restore %s <new data_dir>
 It changes neither the bucket nor this log. If it ends at a lower global offset than this log, only this log has the later records.
-`, cmp.Or(backupURL(ctx, r.bucket, src.Cluster), "<bucket>"))
+`, cmp.Or(quoteForShell(backupURL(ctx, r.bucket, src.Cluster)), "<bucket>"))
 	}
 	var losses, effects []string
 	if src.UnknownObjects {

@@ -162,7 +162,7 @@ func dirCommand(
 			}
 			r.result.Dir = dirs[len(dirs)-1]
 			r.report = &r.result
-			err = run(r, cmd.Context(), dirs)
+			err = run(r, patientContext(cmd), dirs)
 			// If verify has found damage (errProblems), the report is still printed.
 			if r.json && (err == nil || errors.Is(err, errProblems)) {
 				err = cmp.Or(json.NewEncoder(cmd.OutOrStdout()).Encode(r.report), err)
@@ -172,6 +172,13 @@ func dirCommand(
 	}
 	cmd.Flags().BoolVar(&r.json, "json", false, "print the result as JSON, and all other text to standard error")
 	return cmd, r
+}
+
+// patientContext returns the context of a command, with which the buckets that it opens wait for the end of an outage.
+func patientContext(cmd *cobra.Command) context.Context {
+	return location.WithPatience(cmd.Context(), func(message string) {
+		fmt.Fprintf(cmd.ErrOrStderr(), "zue-server: %s\n", message)
+	})
 }
 
 // resolveDirs resolves a command's arguments against the user's working directory. Only the argument that is named

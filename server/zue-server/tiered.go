@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"path/filepath"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/zue-log/zue/internal/location"
@@ -80,6 +81,14 @@ func bucketURL(name string) string {
 	return "file://" + path
 }
 
+// quoteForShell quotes a location if a shell would otherwise split or change it, as it would at the & between options.
+func quoteForShell(name string) string {
+	if !strings.ContainsAny(name, "?&;|<>()[]{}*$`!\"'\\ ") {
+		return name
+	}
+	return "'" + strings.ReplaceAll(name, "'", `'\''`) + "'"
+}
+
 // listTiered lists the bucket of a log with tiered records, so that printTiered can warn of missing objects.
 func (r *rebuilder) listTiered(ctx context.Context, src *rebuild.Source) {
 	if objects, _, _ := src.Objects(); objects == 0 || r.bucket == "" {
@@ -131,7 +140,7 @@ func listTieredBuckets(ctx context.Context, src *rebuild.Source, name string) ([
 // printTieredNextSteps tells the operator how to start a server whose new log still refers to tiered records in the old
 // cluster's bucket, and how long to keep that bucket.
 func (r *rebuilder) printTieredNextSteps(dir string) {
-	old := cmp.Or(bucketURL(r.bucket), "<old prefix>")
+	old := cmp.Or(quoteForShell(bucketURL(r.bucket)), "<old prefix>")
 	fmt.Fprintf(r.out,
 		"The records in the bucket were not read. To check them, run: zue-server verify %s --bucket %s\n", dir, old)
 	// With "--accept-loss tiered", the operator has accepted that the new log may not list all tiered objects.

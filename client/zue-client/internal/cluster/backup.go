@@ -73,6 +73,7 @@ func (a *app) openBackups(ctx context.Context, name string) (bucket.Bucket, erro
 	if !location.IsURL(name) {
 		name = filepath.Clean(name)
 	}
+	ctx = location.WithPatience(ctx, func(message string) { a.Warn("%s", message) })
 	b, err := location.Open(ctx, name, a.Auth.HasCredentials())
 	if err != nil {
 		return nil, program.Usagef("location: %w", err)
