@@ -31,6 +31,7 @@ var auditedOperations = []auditedChange{
 	{api.RemoveTopic.Name, `{"topic":"new"}`, "topic deleted succeeded"},
 	{api.TrimPartition.Name, `{"topic":"theirs","partition":0,"before":1}`, "partition trimmed succeeded"},
 	{api.TrimPartition.Name, `{"topic":"theirs","partition":0,"before":9}`, "partition trimmed failed"},
+	{api.AcceptLoss.Name, `{"topic":"theirs","records":1}`, "loss accepted failed"},
 
 	{api.AddUser.Name, `{"user":"u","password":"first secret"}`, "user added succeeded"},
 	{api.SetPassword.Name, `{"user":"u","password":"second secret"}`, "password changed succeeded"},

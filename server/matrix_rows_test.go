@@ -206,6 +206,7 @@ var operationRows = []matrixRow{
 	row("token.revoke", anyUser, `{"user":"$self","id":"$ownToken"}`).when("of the user itself"),
 	row("token.revoke", needsAdmin, `{"user":"$user","id":"$token"}`).when("of another user"),
 
+	row("topic.accept-loss", "delete $topic", `{"topic":"$topic"}`).thenFails("not a direct topic"),
 	row("topic.alter", "alter $topic", `{"topic":"$topic","partitions":2}`).when("to add partitions"),
 	row("topic.alter", "describe $topic, alter-configs $topic", `{"topic":"$topic","settings":{"retention.ms":"-1"}}`).
 		when("to change settings"),
@@ -262,6 +263,7 @@ var internalRows = []matrixRow{
 	row("append", "write $topic", `$appendFrame`),
 	row("append.stubs", "write $topic", `{"stubs":[{"partition":$number}]}`).thenFails("stub"),
 	row("audit.append", "role zue-admin", `{"Topic":"$topic"}`).thenFails("not an audit topic"),
+	row("bundles.unreadable", "role zue-admin", `[]`),
 	row("cluster.quorum", "describe $cluster", `{}`),
 	row("group.configured", "describe-configs $cluster", `{}`),
 	row("homes", anyUser, `{}`),

@@ -58,7 +58,8 @@ func (c *Cluster) Tier() (found []Problem) {
 func tierWarning(b *api.BucketStatus) string {
 	if b != nil && b.Tier.Direct.Damage != "" {
 		return fmt.Sprintf("the bucket %s is missing records of a direct topic (%s): "+
-			"put them back, name their prefix in --former-bucket, or trim past them", b.Location, b.Tier.Direct.Damage)
+			`put them back, name their prefix in --former-bucket, or let consumers skip them with `+
+			`"zue-client topic accept-loss <topic>"`, b.Location, b.Tier.Direct.Damage)
 	}
 	if b == nil || b.Tier.Missing == 0 {
 		return ""

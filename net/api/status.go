@@ -211,7 +211,7 @@ type DirectStatus struct {
 	// The remaining fields are zero on followers. FoldersToCopy is the number of folders of bundles that must still be
 	// copied from a former bucket. It is at least 1 until the leader has found that none is left.
 	FoldersToCopy int `json:"folders_to_copy,omitempty"`
-	// Damage describes a bundle that is missing.
+	// Damage names the ranges of offsets whose bundles are missing or damaged, unless their loss was accepted.
 	Damage string `json:"damage,omitempty"`
 	// Problem is the error of the last attempt to copy or delete bundles.
 	Problem string `json:"problem,omitempty"`

@@ -46,6 +46,7 @@ func (c *Cache) requestFor(s batch.Stub) downloadRequest {
 func (c *Cache) requestForLocked(s batch.Stub) downloadRequest {
 	whole := downloadRequest{firstBlock: wholeBundle, stubs: []batch.Stub{s}}
 	alone := downloadRequest{firstBlock: bundledBatch, stubs: whole.stubs}
+	c.forgetIfLongLost(alone.key())
 	switch {
 	case c.parts[whole.key()] != nil:
 		return whole
@@ -129,13 +130,22 @@ func (c *Cache) downloadBatches(r downloadRequest, parts []*cacheEntry) ([]*cach
 		parts = parts[1:]
 	}
 	if r.firstBlock == bundledBatch {
-		err := repository.ReadBatches(c.ctx, c.opts.Bucket, r.stubs, deliver)
-		return parts, err
+		for len(parts) > 0 {
+			err := repository.ReadBatches(c.ctx, c.opts.Bucket, r.stubs[len(r.stubs)-len(parts):], deliver)
+			skipped := c.skipLost(parts, err)
+			if err != nil && skipped == 0 {
+				c.noteFailure(r.stubs[len(r.stubs)-len(parts)], err)
+				return parts, err
+			}
+			parts = parts[skipped:]
+		}
+		return nil, nil
 	}
 	data, err := repository.ReadBundle(c.ctx, c.opts.Bucket, r.stubs[0])
 	if err == nil {
 		deliver(data)
 	}
+	c.noteFailure(r.stubs[0], err)
 	return parts, err
 }
 

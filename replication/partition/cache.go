@@ -90,6 +90,7 @@ type bundleCache struct {
 	evictedBundles map[batch.BundleID]bool // the recent bundles that are no longer cached
 	// unreadBytes is the memory of the batches that were downloaded ahead, and have not been read yet.
 	unreadBytes int
+	unreadable  chan batch.Stub // see [Cache.Unreadable]
 }
 
 // CacheStatus describes the downloads of tiered records since the cache was created.
@@ -130,7 +131,8 @@ type cacheEntry struct {
 	unread bool // it counts towards Cache.unreadBytes
 
 	done       chan struct{}
-	data       []byte // of a bundle
+	data       []byte    // of a bundle
+	lostAt     time.Time // set instead of data, if the batch is lost and readers may skip it
 	blockIndex []repository.Block
 	repository.Extent
 	err error
@@ -223,6 +225,9 @@ func NewCache(o CacheOptions) *Cache {
 		objects:   map[repository.TieredID]*cachedObject{},
 	}
 	c.evictedBundles = map[batch.BundleID]bool{}
+	if !o.Serial {
+		c.unreadable = make(chan batch.Stub, maxUnreadable)
+	}
 	c.ctx, c.cancel = context.WithCancel(context.Background())
 	return c
 }
@@ -300,16 +305,21 @@ func (c *Cache) touch(key cacheKey) *cacheEntry {
 func (c *Cache) evictFor(bytes int) {
 	c.evictRecent()
 	for c.usedBytes+c.bookmarks.Len()*bookmarkMemory+bytes > c.opts.Bytes && c.lru.Len() > 0 {
-		old := c.lru.Remove(c.lru.Back()).(*cacheEntry)
-		delete(c.parts, old.key)
-		c.usedBytes -= old.memory
-		c.markRead(old)
-		if old.holdsBatches() {
-			o := c.objects[old.key.object]
-			o.parts = slices.DeleteFunc(o.parts, func(p *cacheEntry) bool { return p == old })
-			o.bytes -= old.Bytes()
-			c.dropIfEmpty(o)
-		}
+		c.evict(c.lru.Back().Value.(*cacheEntry))
+	}
+}
+
+// evict removes a part that is in the LRU list. The caller holds c.mu.
+func (c *Cache) evict(old *cacheEntry) {
+	c.lru.Remove(old.lruElement)
+	delete(c.parts, old.key)
+	c.usedBytes -= old.memory
+	c.markRead(old)
+	if old.holdsBatches() {
+		o := c.objects[old.key.object]
+		o.parts = slices.DeleteFunc(o.parts, func(p *cacheEntry) bool { return p == old })
+		o.bytes -= old.Bytes()
+		c.dropIfEmpty(o)
 	}
 }
 

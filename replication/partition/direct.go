@@ -3,9 +3,9 @@ package partition
 import (
 	"bytes"
 	"context"
-	"errors"
 	"fmt"
 	"iter"
+	"slices"
 
 	"github.com/zue-log/zue/replication/planted"
 	"github.com/zue-log/zue/storage"
@@ -40,6 +40,7 @@ func (r Reader) isDirect(partition uint32) bool {
 
 // resolve replaces the stubs among the first batches with their batches, and copies the others to the heap, so that
 // none needs the lease any more. It returns how many batches it has resolved: at least one, unless there is an error.
+// A batch whose loss was accepted counts as resolved, and the caller must drop it: see isLost.
 //
 // It stops at the limit, which counts the real lengths. It waits only for the first download, but starts those of the
 // batches that the reader will want next.
@@ -102,9 +103,19 @@ func (r Reader) resolveOne(b *storage.PartitionBatch, lease storage.Lease, onlyC
 		return storage.ErrBeyondLimit
 	}
 	if part == nil {
-		if part, err = r.getOrDownload(request); err != nil {
-			return err
-		}
+		part, err = r.getOrDownload(request)
+	}
+	if affectsOneObject(err) && request.firstBlock == wholeBundle {
+		// The damage may be in another batch, or the loss may have been accepted.
+		request.firstBlock = bundledBatch
+		part, err = r.getOrDownload(request)
+	}
+	if err != nil {
+		return err
+	}
+	if part.lost() {
+		b.Body = nil
+		return nil
 	}
 	body, err := repository.BatchAt(part.data, stub, uint32(part.key.batchBytePos))
 	if err == nil && !batch.SameHeader(encoded, body) {
@@ -136,14 +147,26 @@ func (r Reader) resolveVisible(
 			return batches[:from], next, nil
 		}
 	}
-	// The folder of an aborted batch can be deleted before this node has cleaned its stub.
-	if errors.Is(err, repository.ErrMissing) && r.isAborted(partition, &batches[from]) {
+	// The folder of an aborted batch can be deleted before this node has cleaned its stub. Damage must not stop a
+	// reader there either, because the leader ignores aborted batches when it looks for losses.
+	if affectsOneObject(err) && r.isAborted(partition, &batches[from]) {
 		return batches[:from], OffsetAfter(&batches[from]), nil
 	}
 	if end := from + count; end < len(batches) {
 		next = batches[end].Offset
 	}
-	return batches[:from+count], next, err
+	kept := slices.DeleteFunc(batches[from:from+count], isLost)
+	return batches[:from+len(kept)], next, err
+}
+
+// endOfStub returns the offset after the stub that contains an offset. If no stub does, it returns the next offset.
+func (r Reader) endOfStub(partition uint32, offset uint64) uint64 {
+	batches, lease, _ := r.Batches(nil, partition, offset, offset+1, storage.Limit{})
+	defer lease.Release()
+	if len(batches) == 0 || !isStub(batches[0]) {
+		return offset + 1
+	}
+	return OffsetAfter(&batches[0])
 }
 
 // isAborted reports whether a batch is known to belong to an aborted transaction.

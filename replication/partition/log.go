@@ -80,7 +80,7 @@ func (r Reader) resolveLog(
 	if count < len(batches) {
 		next = batches[count].GlobalOffset
 	}
-	return batches[:count], next, err
+	return slices.DeleteFunc(batches[:count], func(b LogBatch) bool { return isLost(b.PartitionBatch) }), next, err
 }
 
 // isRemovedStub reports whether b is a stub whose topic was deleted, or whose records are before the log start offset.

@@ -337,6 +337,9 @@ func (s *timeSearch) first(fromOffset uint64, ms int64) (offset uint64, timestam
 			}
 			fromOffset = OffsetAfter(b.PartitionBatch)
 		}
+		if fromOffset < until && s.isDirect(s.partition) {
+			until = s.endOfStub(s.partition, fromOffset) // pass a lost batch in one step, and not offset by offset
+		}
 		fromOffset = max(fromOffset, until)
 	}
 	return s.end, NoTime, false, nil

@@ -12,6 +12,7 @@ import (
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/storage/batch"
 	"github.com/zue-log/zue/storage/bucket"
+	"github.com/zue-log/zue/storage/inspect"
 	"github.com/zue-log/zue/storage/repository"
 )
 
@@ -100,7 +101,7 @@ func (s *Source) DirectTopics() []string {
 }
 
 // MissingBundles looks for one of the oldest bundles and for the newest bundle of each partition, and returns an error
-// for each one that the bucket does not have.
+// for each one that the bucket does not have, unless its loss was accepted.
 func (s *Source) MissingBundles(ctx context.Context, b bucket.Bucket) (missing []error, err error) {
 	live, checked := s.liveStubs(), map[batch.BundleID]bool{}
 	for i, stub := range live {
@@ -109,7 +110,7 @@ func (s *Source) MissingBundles(ctx context.Context, b bucket.Bucket) (missing [
 			continue
 		}
 		checked[stub.bundle] = true
-		err := repository.CheckBundle(ctx, b, stub.bundle)
+		err := repository.CheckBundleOrMarker(ctx, b, stub.bundle)
 		if errors.Is(err, repository.ErrMissing) {
 			missing = append(missing, s.describeBundle(stub.bundle, err))
 		} else if err != nil {
@@ -159,17 +160,76 @@ func (v *Verifier) checkBundles(
 	if err != nil {
 		return err
 	}
+	anyBucket, bad := repository.WithFallbacks(buckets...), map[batch.BundleID]error{}
 	for i, stub := range unread {
-		if damage[i] != nil {
-			verdict.Problems = append(verdict.Problems, needed[stub.Bundle].describeBundle(stub.Bundle, damage[i]))
-		} else {
+		if damage[i] == nil {
 			v.intactBundles[stub.Bundle] = found[i]
+			continue
 		}
+		accepted, err := repository.IsLossAccepted(ctx, anyBucket, stub.Bundle)
+		if err != nil {
+			return err
+		}
+		if accepted {
+			verdict.GivenUp++
+			continue
+		}
+		bad[stub.Bundle] = damage[i]
+		verdict.Problems = append(verdict.Problems, needed[stub.Bundle].describeBundle(stub.Bundle, damage[i]))
 	}
 	for id := range needed {
 		if v.intactBundles[id] > 0 {
 			verdict.InFormer++
 		}
 	}
-	return nil
+	if len(bad) == 0 || verdict.Newest == nil {
+		return nil
+	}
+	return verdict.recordIfDamage(verdict.Newest.findLostOffsets(ctx, anyBucket, bad, &verdict.Lost))
+}
+
+// findLostOffsets reads the log again, and adds to loss the offsets that consumers cannot read because of the bad
+// bundles, each of which comes with its error. Remembering all stubs in the first pass would take too much memory.
+func (s *Source) findLostOffsets(
+	ctx context.Context, b bucket.Bucket, bad map[batch.BundleID]error, loss *repository.Loss,
+) error {
+	metadata, isAborted := s.catalog.Reader(), s.abortedBatches()
+	return s.walk(ctx, func(item inspect.Item) error {
+		e, isEntry := item.(*inspect.EntryItem)
+		if !isEntry {
+			return nil
+		}
+		if e.Entry.Index > s.End.Index {
+			return errStopWalk
+		}
+		for row, body := range e.Entry.Batches() {
+			if !batch.IsStub(body) {
+				continue
+			}
+			stub, err := batch.ParseStub(body)
+			if err != nil || bad[stub.Bundle] == nil {
+				continue
+			}
+			usage, err := metadata.Usage(row.Partition) // fails if the topic was deleted
+			end := row.Offset + uint64(row.Count)
+			if err != nil || end <= usage.Start || isAborted(row, body) {
+				continue
+			}
+			if errors.Is(bad[stub.Bundle], repository.ErrDamaged) {
+				err := repository.CheckBatch(ctx, b, stub)
+				if err == nil {
+					continue // the damage is in another part of the bundle
+				}
+				if !errors.Is(err, repository.ErrDamaged) {
+					return err
+				}
+			}
+			topic, _ := metadata.TopicOf(row.Partition)
+			loss.Add(repository.LostRange{
+				Topic: topic.Name, Partition: slices.Index(topic.Partitions, row.Partition),
+				First: max(row.Offset, usage.Start), Last: end - 1,
+			})
+		}
+		return nil
+	})
 }

@@ -52,6 +52,10 @@ type Verdict struct {
 	// were found in a bucket that the cluster used earlier.
 	Bucket   bucket.Bucket
 	InFormer int
+	// Lost has the offsets of direct topics in Newest at which consumers stop, because of bundles among the Problems.
+	Lost repository.Loss
+	// GivenUp counts the missing or damaged bundles that are no problem, because an operator has accepted their loss.
+	GivenUp int
 }
 
 // neededObjects is a set of tiered objects to verify. Each value describes the object's records, for error messages.

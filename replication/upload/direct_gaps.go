@@ -21,14 +21,16 @@ import (
 )
 
 // The cluster's own bucket can be missing bundles: after a restore, after a move to an outdated copy of the bucket, or
-// because someone has deleted them. Cheap samples raise the suspicion, and the log remembers it. The leader then
-// compares all stubs with the bucket, and copies what the former buckets have, until nothing is missing.
+// because someone has deleted them. Cheap samples and failed reads raise the suspicion, and the log remembers it.
+// The leader then compares all stubs with the bucket, and copies what the former buckets have, until nothing is
+// missing.
 
 // bundleKeeper is the state with which [Uploader.Tier] looks after the bundles during one term.
 type bundleKeeper struct {
 	reconciledListing uint64 // sequence number of the last listing after which it has deleted folders
 
 	compared bool                // the stubs need not be compared with the bucket again, for now
+	required bool                // the next comparison must run even if the log suspects nothing
 	copied   bool                // the next comparison follows an attempt to copy
 	toCopy   []repository.Folder // from the former buckets
 
@@ -36,11 +38,11 @@ type bundleKeeper struct {
 	missingLookedAt time.Duration
 }
 
-// gap is a stub whose bundle is not in the cluster's own bucket.
+// gap is a stub whose bundle is damaged, or not in the cluster's own bucket, and has no loss marker.
 type gap struct {
 	partition.Stub
 	number   uint32 // of the partition
-	err      error  // describes it
+	err      error  // describes it, and names the offsets of the other gaps too
 	inFormer bool   // a former bucket has the bundle, but it could not be copied
 }
 
@@ -102,11 +104,11 @@ type sampledBundle struct {
 }
 
 // findLostBundles looks in a bucket for the bundles of each direct partition's first and last stub. It returns an error
-// for each one that is missing, and how many it has looked for.
+// for each one that is missing and has no loss marker, and how many it has looked for.
 func (u *Uploader) findLostBundles(ctx context.Context, in bucket.Bucket) (lost []error, all int, err error) {
 	sample, err := u.sampleBundles(ctx, fromStart, fromLastBatch)
 	for _, b := range sample {
-		err := repository.CheckBundle(ctx, in, b.BundleID)
+		err := repository.CheckBundleOrMarker(ctx, in, b.BundleID)
 		if errors.Is(err, repository.ErrMissing) {
 			lost = append(lost, fmt.Errorf("topic %q: %w", b.topic, err))
 		} else if err != nil {
@@ -125,7 +127,7 @@ func (u *Uploader) isNewestBundleMissing(ctx context.Context) (bool, error) {
 	newest := slices.MaxFunc(sample, func(a, b sampledBundle) int {
 		return cmp.Or(cmp.Compare(a.Generation, b.Generation), bytes.Compare(a.Name[:], b.Name[:]))
 	})
-	err = repository.CheckBundle(ctx, u.bucket(), newest.BundleID)
+	err = repository.CheckBundleOrMarker(ctx, u.bucket(), newest.BundleID)
 	if errors.Is(err, repository.ErrMissing) {
 		return true, nil
 	}
@@ -144,12 +146,15 @@ func (u *Uploader) setIncomplete(ctx context.Context, incomplete bool) error {
 func (u *Uploader) fillGaps(ctx context.Context) (more bool, err error) {
 	k := &u.tierer.bundles
 	metadata, hasFormers := u.opts.Node.Catalog().Objects(), len(u.buckets().FormerBuckets) > 0
+	if u.suspicion.takeRequest() {
+		k.compared, k.required = false, true
+	}
 	switch {
 	case len(k.toCopy) > 0:
 		return u.copyFolder(ctx)
 	case k.compared:
 		return u.lookForMissing(ctx)
-	case !metadata.Generation().Incomplete && !hasFormers:
+	case !metadata.Generation().Incomplete && !hasFormers && !k.required && len(u.suspicion.suspects()) == 0:
 		k.compared = true
 		return false, nil
 	}
@@ -163,24 +168,29 @@ func (u *Uploader) fillGaps(ctx context.Context) (more bool, err error) {
 	if planted.Bug("inherited bundles not copied") {
 		hasFormers = false
 	}
-	if first != nil && hasFormers && !k.copied {
+	if len(folders) > 0 && hasFormers && !k.copied {
 		k.toCopy, k.copied = folders, true
 		return true, nil
 	}
 	if first != nil {
-		first.inFormer = u.hasBundle(ctx, first.Bundle)
+		first.inFormer = u.isFilled(ctx, first)
 	}
 	if first != nil && k.missing == nil {
-		u.opts.Logger.Error("records of a direct topic are missing from the bucket",
+		u.opts.Logger.Error("records of a direct topic are missing from the bucket, or damaged",
 			"bucket", u.bucket().String(), "err", first.err)
 	}
-	k.compared, k.copied, k.missing = true, false, first
+	k.compared, k.missing = true, first
+	k.copied, k.required = false, false
 	return false, nil
 }
 
-// hasBundle reports whether any configured bucket is known to have a bundle.
-func (u *Uploader) hasBundle(ctx context.Context, id batch.BundleID) bool {
-	return repository.CheckBundle(ctx, repository.WithFallbacks(u.buckets().Buckets()...), id) == nil
+// isFilled reports whether a configured bucket is known to have the batch of a gap, or its loss marker.
+func (u *Uploader) isFilled(ctx context.Context, g *gap) bool {
+	anyBucket := repository.WithFallbacks(u.buckets().Buckets()...)
+	if errors.Is(g.err, repository.ErrDamaged) {
+		return repository.CheckBatch(ctx, anyBucket, g.Stub.Stub) == nil
+	}
+	return repository.CheckBundleOrMarker(ctx, anyBucket, g.Bundle) == nil
 }
 
 // lookForMissing starts another comparison if the operator has put the missing bundle back, or trimmed past it.
@@ -192,36 +202,53 @@ func (u *Uploader) lookForMissing(ctx context.Context) (more bool, _ error) {
 	k.missingLookedAt = u.opts.Now()
 	usage, err := u.opts.Node.Catalog().Usage(k.missing.number)
 	removed := err != nil || usage.Start >= k.missing.End
-	k.compared = !removed && (k.missing.inFormer || !u.hasBundle(ctx, k.missing.Bundle))
+	k.compared = !removed && (k.missing.inFormer || !u.isFilled(ctx, k.missing))
 	return !k.compared, nil
 }
 
 // findGaps compares all live stubs with the cluster's own bucket. It returns the folders that are missing a bundle, and
-// the first such bundle.
+// the first gap.
 func (u *Uploader) findGaps(ctx context.Context) (folders []repository.Folder, first *gap, err error) {
+	c := u.newComparison(u.tierer.leaderIdentity)
 	for _, t := range u.opts.Node.Catalog().Objects().DirectTopics().Topics {
-		c := comparison{Uploader: u, topic: t, listed: map[repository.Folder]map[string]bool{}}
-		if err := c.run(ctx); err != nil {
+		if err := c.run(ctx, t); err != nil {
 			return nil, nil, err
 		}
-		folders = append(folders, c.incomplete...)
-		first = cmp.Or(first, c.first)
 	}
-	return folders, first, nil
+	u.suspicion.forgetCleared(c)
+	if c.first != nil {
+		c.first.err = fmt.Errorf("%s: %w", c.loss.Describe("; "), c.first.err)
+	}
+	return c.incomplete, c.first, nil
 }
 
-// comparison compares the stubs of one topic with the bucket. It advances through all partitions one generation at a
-// time, so that it needs the listings of only two folders at once.
+// comparison compares the stubs of topics with the bucket. It advances through all partitions of a topic one generation
+// at a time, so that it needs the listings of only two folders at once.
 type comparison struct {
 	*Uploader
+	leader leaderIdentity
+	// A listing does not show damage, so the comparison reads the batches of the suspects, or else of all bundles.
+	suspects map[batch.BundleID]bool
+	readsAll bool
+
 	topic  catalog.Topic
 	listed map[repository.Folder]map[string]bool // the keys in each folder
 
-	incomplete []repository.Folder
-	first      *gap
+	incomplete       []repository.Folder
+	first            *gap
+	loss             repository.Loss
+	suspectsWithGaps map[batch.BundleID]bool
+	lostBundles      map[batch.BundleID]batch.Stub // if not nil, it gets one gap of each bundle
 }
 
-func (c *comparison) run(ctx context.Context) error {
+func (u *Uploader) newComparison(leader leaderIdentity) *comparison {
+	return &comparison{
+		Uploader: u, leader: leader, suspects: u.suspicion.suspects(), suspectsWithGaps: map[batch.BundleID]bool{},
+	}
+}
+
+func (c *comparison) run(ctx context.Context, topic catalog.Topic) error {
+	c.topic, c.listed = topic, map[repository.Folder]map[string]bool{}
 	// The bundles of these ranges were uploaded before any of the listings.
 	unread := make([]catalog.Usage, len(c.topic.Partitions))
 	for i, number := range c.topic.Partitions {
@@ -239,6 +266,7 @@ func (c *comparison) run(ctx context.Context) error {
 					break
 				}
 				if err == nil {
+					stub.Offset = max(stub.Offset, from) // a trim can end within a batch
 					err = c.check(ctx, i, stub)
 				}
 				if err != nil {
@@ -253,32 +281,76 @@ func (c *comparison) run(ctx context.Context) error {
 	return nil
 }
 
-// check notes a gap if the bucket does not have the bundle of a stub in the partition with this index.
-func (c *comparison) check(ctx context.Context, index int, stub partition.Stub) error {
-	folder := repository.Folder{Topic: stub.Bundle.Topic, Generation: stub.Bundle.Generation}
-	if c.listed[folder] == nil {
-		objects, err := c.bucket().List(ctx, folder.String(), "")
-		if err != nil {
-			return err
-		}
-		c.listed[folder] = map[string]bool{}
-		for _, o := range objects {
-			c.listed[folder][o.Key] = true
-		}
-	}
-	key := repository.BundleKey(stub.Bundle)
-	if c.listed[folder][key] {
+// list lists a folder, unless it has been listed already. The listing counts only if the bucket has the cluster's claim
+// just before and just after it, because an object store may be running without its volume.
+func (c *comparison) list(ctx context.Context, folder repository.Folder) error {
+	if c.listed[folder] != nil {
 		return nil
 	}
-	if !slices.Contains(c.incomplete, folder) {
+	if err := c.checkClaim(ctx); err != nil {
+		return err
+	}
+	objects, err := c.bucket().List(ctx, folder.String(), "")
+	if err != nil {
+		return err
+	}
+	c.listed[folder] = map[string]bool{}
+	for _, o := range objects {
+		c.listed[folder][o.Key] = true
+	}
+	return c.checkClaim(ctx)
+}
+
+// checkClaim is like checkBucketStillClaimed, but also fails if the claim is missing at first and then returns.
+func (c *comparison) checkClaim(ctx context.Context) error {
+	claim := c.bucketState().Current
+	found, err := repository.Exists(ctx, c.bucket(), claim.Key(c.leader.cluster))
+	if found || err != nil {
+		return err
+	}
+	if c.bucketState().Current != claim { // the leader has just renewed it
+		return c.checkClaim(ctx)
+	}
+	return cmp.Or(c.checkBucketOwnership(ctx, c.leader), errors.New("the cluster's claim was missing for a moment"))
+}
+
+// check notes a gap if the bucket does not have the batch of a stub in the partition with this index.
+func (c *comparison) check(ctx context.Context, index int, stub partition.Stub) error {
+	folder := repository.Folder{Topic: stub.Bundle.Topic, Generation: stub.Bundle.Generation}
+	if err := c.list(ctx, folder); err != nil {
+		return err
+	}
+	key := repository.BundleKey(stub.Bundle)
+	// A bundle with a loss marker is copied too, because the operator may have found it in a former bucket.
+	if !c.listed[folder][key] && !slices.Contains(c.incomplete, folder) {
 		c.incomplete = append(c.incomplete, folder)
 	}
-	if c.first == nil {
-		c.first = &gap{Stub: stub, number: c.topic.Partitions[index], err: fmt.Errorf(
-			"offsets %d to %d of topic %q, partition %d: %w: %s",
-			stub.Offset, stub.End-1, c.topic.Name, index, repository.ErrMissing, key)}
+	switch {
+	case c.listed[folder][repository.LossMarkerKey(stub.Bundle)]:
+	case !c.listed[folder][key]:
+		c.noteGap(index, stub, fmt.Errorf("%w: %s", repository.ErrMissing, key))
+	case c.readsAll || c.suspects[stub.Bundle]:
+		err := repository.CheckBatch(ctx, c.bucket(), stub.Stub)
+		if !errors.Is(err, repository.ErrDamaged) {
+			return err
+		}
+		c.noteGap(index, stub, err)
 	}
 	return nil
+}
+
+// noteGap records that err prevents reading the batch of a stub in the partition with this index.
+func (c *comparison) noteGap(index int, stub partition.Stub, err error) {
+	c.loss.Add(repository.LostRange{Topic: c.topic.Name, Partition: index, First: stub.Offset, Last: stub.End - 1})
+	if c.first == nil {
+		c.first = &gap{Stub: stub, number: c.topic.Partitions[index], err: err}
+	}
+	if c.suspects[stub.Bundle] {
+		c.suspectsWithGaps[stub.Bundle] = true
+	}
+	if c.lostBundles != nil {
+		c.lostBundles[stub.Bundle] = stub.Stub
+	}
 }
 
 // copyFolder copies the next folder of bundles from the former buckets, and reports whether there is more to do.

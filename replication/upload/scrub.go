@@ -100,6 +100,11 @@ func (u *Uploader) planScrub(list *scrubList) {
 	for _, key := range slices.Sorted(maps.Keys(damagedAndDeleted)) {
 		s.due = append(s.due, bucket.Object{Key: key})
 	}
+	// Bundles are too many to read, but a comparison with the stubs finds the missing ones.
+	hasBundles := u.opts.Node.Catalog().Objects().HasDirectTopics()
+	if hasBundles && scrubDueBetween("bundles", s.dueUpTo, list.time, u.opts.ScrubInterval) {
+		u.suspicion.raise()
+	}
 	s.damagedKeys = list.damagedKeys
 	s.failed = map[string]bool{}
 	s.dueUpTo = list.time

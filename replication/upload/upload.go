@@ -155,6 +155,7 @@ type Uploader struct {
 	scrubber   scrubber   // Scrub reads the bucket to find damage
 
 	admission admission // AdmitBundles checks the bundles of direct topics
+	suspicion suspicion // readers and the scrub ask Tier to look for lost bundles
 
 	majorityKeepsLonger atomic.Bool // a majority of the nodes is configured to keep backups longer than this node
 }

@@ -21,6 +21,9 @@ import (
 // errProblems says that verify has found damage. Unlike after other errors, --json still prints the report.
 var errProblems = errors.New(`docs/guides/verify.md says what to do`)
 
+// maxPrintedProblems is how many problems get a line of their own. Further ones are only counted.
+const maxPrintedProblems = 100
+
 func verifyCommand() *cobra.Command {
 	var current string
 	var former []string
@@ -91,6 +94,16 @@ type backupContents struct {
 	InFormer    int           `json:"objects_in_former_bucket,omitempty"`
 	// Replaced is set if a promoted standby has replaced the cluster, so that the backup is out of date.
 	Replaced *repository.Succession `json:"replaced,omitempty"`
+	// GivenUp counts the missing or damaged bundles whose loss was accepted.
+	GivenUp int `json:"bundles_given_up,omitempty"`
+}
+
+// backupProblems is what "zue-server verify --json" prints for a damaged backup. Lost has up to 1,000 ranges of direct
+// topics that consumers cannot read, and MoreLost counts the others.
+type backupProblems struct {
+	Problems []string               `json:"problems"`
+	Lost     []repository.LostRange `json:"lost_ranges,omitempty"`
+	MoreLost int                    `json:"more_lost_ranges,omitempty"`
 }
 
 // backupTopic describes one topic of a verified backup.
@@ -124,16 +137,36 @@ func (r *rebuilder) verify(ctx context.Context, v *rebuild.Verifier, path string
 		return r.reportVerified(path, verdict)
 	}
 	var problems []string
-	for _, p := range verdict.Problems {
+	for i, p := range verdict.Problems {
 		problems = append(problems, p.Error())
-		fmt.Fprintf(r.out, "Problem: %v.\n", p)
+		if i < maxPrintedProblems {
+			fmt.Fprintf(r.out, "Problem: %v.\n", p)
+		}
 	}
-	r.report = map[string][]string{"problems": problems}
+	if more := len(problems) - maxPrintedProblems; more > 0 {
+		fmt.Fprintf(r.out, "... and %s, which --json lists.\n", units.Count(more, "more problem"))
+	}
+	lost := verdict.Lost.Ranges()
+	r.report = backupProblems{Problems: problems, Lost: lost, MoreLost: verdict.Lost.RangeCount - len(lost)}
+	if len(lost) > 0 {
+		fmt.Fprintf(r.out, "Consumers cannot read these records:\n  %s\n", verdict.Lost.Describe("\n  "))
+		fmt.Fprintf(r.out,
+			"Put their bundles back, or let consumers skip them with: zue-client topic accept-loss %s%s\n",
+			lost[0].Topic, readAllFlag(verdict))
+	}
 	if r.result.Tiered != nil && len(v.FormerBuckets) == 0 {
 		fmt.Fprintln(r.out,
 			"If the cluster still copies objects from a former bucket, name that bucket with --former-bucket.")
 	}
 	return fmt.Errorf("%s has %s: %w", path, units.Count(len(problems), "problem"), errProblems)
+}
+
+// readAllFlag returns the flag that "topic accept-loss" needs if objects are damaged, which no listing shows.
+func readAllFlag(verdict *rebuild.Verdict) string {
+	if errors.Is(errors.Join(verdict.Problems...), repository.ErrDamaged) {
+		return " --read-all"
+	}
+	return ""
 }
 
 // verifyFiles verifies an archive or a data directory.
@@ -184,7 +217,7 @@ func (r *rebuilder) reportVerified(path string, verdict *rebuild.Verdict) error 
 	c := backupContents{
 		Cluster: fmt.Sprintf("%016x", src.Cluster), FirstOffset: src.First.Offset, EndOffset: src.End.Offset,
 		Bytes: cmp.Or(verdict.Bytes, r.sourceBytes), Tiered: r.result.Tiered, InFormer: verdict.InFormer,
-		Replaced: r.result.Replaced,
+		Replaced: r.result.Replaced, GivenUp: verdict.GivenUp,
 	}
 	if !src.MaxTimestamp.IsZero() {
 		c.Newest = &src.MaxTimestamp
@@ -195,6 +228,10 @@ func (r *rebuilder) reportVerified(path string, verdict *rebuild.Verdict) error 
 	} else if c.InFormer > 0 {
 		fmt.Fprintf(r.out, "The former bucket is still needed for %s. Do not delete it.\n",
 			units.Count(c.InFormer, "object"))
+	}
+	if c.GivenUp > 0 {
+		fmt.Fprintf(r.out, "The loss of %s was accepted, and does not count as damage.\n",
+			units.Count(c.GivenUp, "bundle"))
 	}
 	fmt.Fprintf(r.out, "%s is complete and undamaged. It has %s.\n\n", path, units.Size(c.Bytes))
 	table := tabwriter.NewWriter(r.out, 0, 0, 2, ' ', 0)

@@ -144,6 +144,7 @@ func New(o Options) *Broker {
 	b.handleQuotas()
 	b.handleCluster()
 	b.handleSchemas()
+	b.handleLostBundles()
 	o.Scheduler.Go(&b.tasks, b.logOutages)
 	if o.AuditInterval > 0 {
 		b.tasks.Go(b.flushAuditRegularly)

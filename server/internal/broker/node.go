@@ -10,10 +10,12 @@ import (
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/replication/gather"
 	"github.com/zue-log/zue/replication/statelog"
+	"github.com/zue-log/zue/replication/upload"
 	"github.com/zue-log/zue/server/internal/cluster"
 	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
+	"github.com/zue-log/zue/storage/repository"
 )
 
 // Node is what the broker needs from the local replica of the log. [replication.Node] implements it and documents the
@@ -29,6 +31,9 @@ type Node interface {
 	NewBundleID(topic uint32) batch.BundleID
 	UploadBundle(ctx context.Context, id batch.BundleID, batches [][]byte) error
 	AdmitBundles(ctx context.Context, process uint64, bundles []batch.BundleID) error
+	// ReportUnreadable tells the leader about batches that a node could not read, and AcceptLoss gives lost ones up.
+	ReportUnreadable(ctx context.Context, stubs []batch.Stub)
+	AcceptLoss(ctx context.Context, r upload.LossRequest) (*repository.Loss, error)
 	// ClaimBucket makes this cluster the writer of the backup bucket. acceptLoss allows missing tiered objects.
 	ClaimBucket(ctx context.Context, acceptLoss bool) error
 	Damage() int              // number of corruptions that are being repaired

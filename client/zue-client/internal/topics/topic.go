@@ -34,7 +34,7 @@ If a topic does not override a setting, the server's default applies.`,
   zue-client topic list`,
 	})
 	cmd.AddCommand(a.createTopicCommand(), a.listTopicsCommand(), a.describeTopicCommand(), a.alterTopicCommand(),
-		a.trimTopicCommand(), a.copyTopicCommand(), a.deleteTopicCommand())
+		a.trimTopicCommand(), a.acceptLossCommand(), a.copyTopicCommand(), a.deleteTopicCommand())
 	return cmd
 }
 
