@@ -252,6 +252,8 @@ func (in *instance) directStatus(o *replication.Backup, uploads *replication.Bac
 		Bundles:       bundles.Bundles,
 		Bytes:         bundles.Bytes,
 		Failures:      bundles.Failures,
+		Repeats:       bundles.Repeats,
+		SlowProducer:  in.broker.SlowProducer(),
 		WaitingBytes:  in.broker.Limits.Direct.Taken(),
 		FoldersToCopy: uploads.Direct.FoldersToCopy,
 		Damage:        textOf(uploads.Direct.Damage),

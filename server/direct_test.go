@@ -3,7 +3,6 @@ package server
 import (
 	"bytes"
 	"context"
-	"encoding/binary"
 	"fmt"
 	"io"
 	"net"
@@ -401,16 +400,9 @@ func TestDirectFailureFailsLaterRequests(t *testing.T) {
 	c.follower.awaitBucket("the second upload", func(b *api.BucketStatus) bool { return b.Tier.Direct.Bundles == 1 })
 	close(firstFails)
 
-	require.NoError(t, conn.SetReadDeadline(time.Now().Add(patience)))
 	for _, want := range []*kerr.Error{kerr.NotEnoughReplicas, kerr.NotLeaderForPartition} {
-		var size uint32
-		require.NoError(t, binary.Read(conn, binary.BigEndian, &size))
-		frame := make([]byte, size)
-		_, err := io.ReadFull(conn, frame)
-		require.NoError(t, err)
-		response := kmsg.ProduceResponse{Version: 8}
-		require.NoError(t, response.ReadFrom(frame[4:]))
-		require.Equal(t, want.Code, response.Topics[0].Partitions[0].ErrorCode)
+		_, err := readProduced(t, conn)
+		require.ErrorIs(t, err, want)
 	}
 	_, err := conn.Read(make([]byte, 1))
 	require.ErrorIs(t, err, io.EOF)

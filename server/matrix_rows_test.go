@@ -263,6 +263,8 @@ var internalRows = []matrixRow{
 	row("append", "write $topic", `$appendFrame`),
 	row("append.stubs", "write $topic", `{"stubs":[{"partition":$number}]}`).thenFails("stub"),
 	row("audit.append", "role zue-admin", `{"Topic":"$topic"}`).thenFails("not an audit topic"),
+	row("bucket.probe", "role zue-admin", `{}`),
+	row("bucket.report", "role zue-admin", `{"node":9,"lost":false}`),
 	row("bundles.unreadable", "role zue-admin", `[]`),
 	row("cluster.quorum", "describe $cluster", `{}`),
 	row("group.configured", "describe-configs $cluster", `{}`),

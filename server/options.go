@@ -340,9 +340,13 @@ const (
 	// segments that are not sealed, 32 to map others, and a few to clean and repair. The rest is for connections to
 	// other nodes.
 	reservedFiles = 150
-	// otherConnections is the number of file descriptors set aside for health checks, other nodes, and connections that
-	// are about to be refused.
+	// otherConnections is the number of file descriptors set aside for health checks, other nodes, the bucket, and
+	// connections that are about to be refused.
 	otherConnections = 350
+	// A node uploads one bundle at a time for each filesPerUpload descriptors that it may have, up to maxUploads. The
+	// leader can have as many requests for checking the bundles of others.
+	filesPerUpload = 16
+	maxUploads     = 256
 )
 
 // nodeMemory returns the share of MaxMemory, in bytes, that replication and storage may use.
@@ -365,6 +369,7 @@ func (o *Options) plan() limit.Plan {
 		Schemas:      o.MaxMemory / 4,
 		Connections:  o.MaxConnections,
 		Partitions:   o.MaxPartitions,
+		Uploads:      min(max(fileLimitMinus(0)/filesPerUpload, 1), maxUploads),
 	}
 }
 

@@ -1,6 +1,8 @@
 package server
 
 import (
+	"io"
+	"sync/atomic"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -8,6 +10,7 @@ import (
 
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/net/api"
+	"github.com/zue-log/zue/replication/core"
 )
 
 // The standby is missing the last record of three idle producers. librdkafka would stop for good if their next records
@@ -60,4 +63,38 @@ func TestIdleProducersContinueAfterPromotion(t *testing.T) {
 	for _, topic := range topics {
 		require.Equal(t, []string{"kept", "a", "b", "c"}, standby.values(topic), topic)
 	}
+}
+
+// librdkafka would conclude from the success of the second batch that the first one is stored too.
+func TestRefusedBatchIsNotSkippedAfterPromotion(t *testing.T) {
+	t.Parallel()
+	var refuses atomic.Bool
+	first, standby := startSites(t, watchAppends(func(*core.Append) error {
+		if refuses.Swap(false) {
+			return core.ErrInsufficientISR
+		}
+		return nil
+	}))
+	id := first.dial().producer()
+	_, err := produceOn(t, dial(t, first.addr), produceRequest("default", produced(id, 0, 0, "before").Body))
+	require.NoError(t, err)
+	standby.awaitComplete()
+	first.stop()
+	standby.awaitSilence()
+	_, err = standby.promote(client.Options{}, api.PromoteRequest{Mode: api.ModeTakeover, Force: true})
+	require.NoError(t, err)
+
+	sendBoth := func(want ...error) {
+		conn := dial(t, standby.addr)
+		sendProduce(t, conn, "default", produced(id, 0, 1, "a").Body)
+		sendProduce(t, conn, "default", produced(id, 0, 2, "b").Body)
+		for _, wanted := range want {
+			_, err := readProduced(t, conn)
+			require.ErrorIs(t, err, wanted)
+		}
+	}
+	refuses.Store(true)
+	sendBoth(kerr.NotEnoughReplicas, io.EOF)
+	sendBoth(nil, nil)
+	require.Equal(t, []string{"early", "before", "a", "b"}, standby.values("default"))
 }

@@ -20,6 +20,9 @@ func (c *Cluster) Tier() (found []Problem) {
 			add("node %d: its last read of records in the bucket has failed (%s): check the bucket, "+
 				"the credentials and the network", n.ID, n.Status.Bucket.Tier.ReadProblem)
 		}
+		if n.Status != nil && n.Status.Bucket != nil && n.Status.Bucket.Tier.Direct.SlowProducer != "" {
+			add("node %d: %s", n.ID, n.Status.Bucket.Tier.Direct.SlowProducer)
+		}
 	}
 	b := c.leaderBucket()
 	if b == nil {

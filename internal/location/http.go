@@ -19,8 +19,11 @@ const (
 	silenceLimit = 30 * time.Second
 	// uploadChunkBytes is how much of an upload the store must accept within silenceLimit.
 	uploadChunkBytes = 32 << 10
-	// idleConnections is the size of the HTTP connection pool, enough for the parallel requests of a restore.
-	idleConnections = 32
+	// idleConnections is the size of the HTTP connection pool, enough for the parallel uploads of direct topics.
+	idleConnections = 256
+	// dialTimeout is as short as the limit for the upload of a bundle, because an attempt to connect keeps its file
+	// descriptor even after its request was cancelled.
+	dialTimeout = 10 * time.Second
 	// errorPageBytes is how many bytes of a "200 OK" response are examined to detect that it is really an error page.
 	errorPageBytes = 512
 )
@@ -34,7 +37,7 @@ type dialFunc func(ctx context.Context, network, address string) (net.Conn, erro
 // configure makes t open its connections with dial, and drop those that may be dead.
 func (dial dialFunc) configure(t *http.Transport) {
 	t.DialContext = dial
-	t.MaxIdleConnsPerHost = idleConnections
+	t.MaxIdleConns, t.MaxIdleConnsPerHost = idleConnections, idleConnections
 	t.IdleConnTimeout = silenceLimit
 	// Canceling a request closes an HTTP/1 connection, but leaves an HTTP/2 connection in the pool.
 	t.HTTP2 = &http.HTTP2Config{SendPingTimeout: silenceLimit / 3, PingTimeout: silenceLimit * 2 / 3}

@@ -38,7 +38,7 @@ func IsURL(location string) bool { return scheme.MatchString(location) }
 // not quote the location, because a mistyped one may contain a secret. Requests fail soon, unless ctx comes from
 // [WithPatience].
 func Open(ctx context.Context, location string, private bool) (bucket.Bucket, error) {
-	dialer := &net.Dialer{Timeout: silenceLimit}
+	dialer := &net.Dialer{Timeout: dialTimeout}
 	return open(ctx, location, private, dialer.DialContext)
 }
 

@@ -207,6 +207,10 @@ type DirectStatus struct {
 	Failures uint64 `json:"failures"`
 	// WaitingBytes is the memory of the batches that are on their way from this node to the bucket.
 	WaitingBytes int64 `json:"waiting_bytes"`
+	// Repeats counts the second attempts for slow uploads.
+	Repeats uint64 `json:"repeats,omitempty"`
+	// SlowProducer describes a producer that has recently fallen behind on this node, because its batches are small.
+	SlowProducer string `json:"slow_producer,omitempty"`
 
 	// The remaining fields are zero on followers. FoldersToCopy is the number of folders of bundles that must still be
 	// copied from a former bucket. It is at least 1 until the leader has found that none is left.

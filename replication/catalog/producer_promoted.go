@@ -46,3 +46,23 @@ func (t *producerTable) followsLostBatches(p *producer, h *batch.Header) bool {
 func (t *producerTable) mayHaveSkipped(p *producer) bool {
 	return t.predatesPromotion(p.id) && p.batches[0].index > (*t.promotions.latest())[0].End.Index
 }
+
+// MaySkip reports whether the leader might let a batch skip sequence numbers because of a promotion, judging by the
+// committed entries. It also returns true for some batches that the leader would refuse.
+func (r ProducerReader) MaySkip(partition uint32, h *batch.Header) bool {
+	if h.ProducerID < 0 || h.BaseSequence == 0 || h.Transactional() {
+		return false
+	}
+	r.mu.RLock()
+	defer r.mu.RUnlock()
+	all := r.promotions.committed
+	if len(all) == 0 {
+		return false
+	}
+	p := r.producers.byPair[producerPartition{h.ProducerID, partition}]
+	if p == nil {
+		return true
+	}
+	isNext := h.ProducerEpoch == p.epoch && h.BaseSequence == p.nextSequence()
+	return !isNext && p.last().index <= all[len(all)-1].End.Index
+}

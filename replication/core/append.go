@@ -291,7 +291,10 @@ func (a *Append) link() error {
 		b := &a.Batches[i]
 		b.prevInPartition = last[b.Partition]
 		last[b.Partition] = b
-		for other := b.prevInPartition; other != nil && !a.Imported; other = other.prevInPartition {
+		if a.Imported || a.Independent && b.header.ProducerID < 0 {
+			continue
+		}
+		for other := b.prevInPartition; other != nil; other = other.prevInPartition {
 			if !a.Independent || b.SharesSequence(other) {
 				return fmt.Errorf("two batches for partition %d: %w: each partition can have one",
 					b.Partition, batch.ErrMalformed)

@@ -3,7 +3,6 @@ package partition
 import (
 	"crypto/rand"
 	"encoding/binary"
-	"maps"
 	"slices"
 	"time"
 
@@ -54,7 +53,7 @@ func (c *Cache) requestForLocked(s batch.Stub) downloadRequest {
 		return alone
 	case c.opts.Serial || ageOf(s.Bundle) > recentAge || int(s.BundleSize) > c.opts.Bytes/4:
 		return alone
-	case c.evictedBundles[s.Bundle]:
+	case c.evictedBundles.ids[s.Bundle]:
 		// More is written than the cache can keep. Downloading the bundle again for each partition would multiply that.
 		return alone
 	}
@@ -186,7 +185,25 @@ func (c *Cache) evictRecent() {
 		delete(c.parts, oldest.key)
 		c.usedBytes -= oldest.memory
 		c.recentBytes -= oldest.memory
-		maps.DeleteFunc(c.evictedBundles, func(id batch.BundleID, _ bool) bool { return ageOf(id) > recentAge })
-		c.evictedBundles[oldest.key.bundle] = true
+		c.evictedBundles.add(oldest.key.bundle)
+	}
+}
+
+// evictedBundles remembers the bundles that were evicted while they were recent. The zero value is empty.
+type evictedBundles struct {
+	ids   map[batch.BundleID]bool
+	order []batch.BundleID // of their eviction, which is about that of their age
+}
+
+// add remembers a bundle, and forgets those that are no longer recent.
+func (e *evictedBundles) add(id batch.BundleID) {
+	if e.ids == nil {
+		e.ids = map[batch.BundleID]bool{}
+	}
+	e.ids[id] = true
+	e.order = append(e.order, id)
+	for len(e.order) > 0 && ageOf(e.order[0]) > recentAge {
+		delete(e.ids, e.order[0])
+		e.order = e.order[1:]
 	}
 }

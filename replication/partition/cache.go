@@ -35,7 +35,7 @@ const (
 
 	// The approximate overhead in bytes of a cache entry (cacheEntryMemory), and of each block or batch that it lists
 	// (listItemMemory).
-	cacheEntryMemory = 512
+	cacheEntryMemory = 1024
 	listItemMemory   = 64
 )
 
@@ -87,7 +87,7 @@ type bundleCache struct {
 	// recent has the whole bundles, newest first. They are not in Cache.lru, so that replays cannot evict them.
 	recent         list.List
 	recentBytes    int
-	evictedBundles map[batch.BundleID]bool // the recent bundles that are no longer cached
+	evictedBundles evictedBundles
 	// unreadBytes is the memory of the batches that were downloaded ahead, and have not been read yet.
 	unreadBytes int
 	unreadable  chan batch.Stub // see [Cache.Unreadable]
@@ -224,7 +224,6 @@ func NewCache(o CacheOptions) *Cache {
 		streams:   map[cacheKey]sequentialReader{},
 		objects:   map[repository.TieredID]*cachedObject{},
 	}
-	c.evictedBundles = map[batch.BundleID]bool{}
 	if !o.Serial {
 		c.unreadable = make(chan batch.Stub, maxUnreadable)
 	}

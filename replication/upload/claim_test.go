@@ -10,6 +10,7 @@ import (
 
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/bucket"
 	"github.com/zue-log/zue/storage/repository"
 )
 
@@ -320,4 +321,23 @@ func TestDeposedLeaderUploadsOnlyItsOwnTerm(t *testing.T) {
 	s.follows, deposed.opts.Log = true, s.log
 	deposed.Ship(t.Context(), false)
 	require.Equal(t, endOfTerm, restorableEndOf(s.contents()))
+}
+
+// An object store can restart without its volume, accept uploads, and get the volume back at any moment.
+func TestTieringSurvivesAnyLossOfTheVolume(t *testing.T) {
+	for requests := 1; requests <= 6; requests++ {
+		s := startTiered(t)
+		s.bucket.loseVolumeFor(requests, "put tier/")
+		s.tierRecord()
+		require.Len(t, s.bucket.keys("tier/"), 2, "the volume was away for %d requests", requests)
+
+		// The operator deletes the former bucket as soon as nothing is left to copy.
+		s.former = []bucket.Bucket{s.bucket}
+		s.bucket = &memBucket{clock: s.clock, objects: map[string]storedObject{}}
+		s.bucket.loseVolumeFor(requests, "put tier/")
+		s.restart()
+		s.settle()
+		require.Zero(t, s.Status().Tier.ObjectsToCopy)
+		require.Len(t, s.bucket.keys("tier/"), 2, "the volume was away for %d requests of the move", requests)
+	}
 }

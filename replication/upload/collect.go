@@ -212,13 +212,16 @@ func (u *Uploader) copyFromFormerBuckets(ctx context.Context) (bool, error) {
 	}
 	next := tiering.toCopy[:min(len(tiering.toCopy), u.opts.Parallel)]
 	errs := u.runParallel(len(next), func(i int) error { return u.copyObject(ctx, &next[i].Tiered) })
-	// Check the claim again: if the bucket is a network share, it may have been unmounted during the copying.
+	// Look for the claim again, and then for the copies: the bucket may have been without its volume for a while.
 	if err := u.checkBucketStillClaimed(ctx, tiering.leaderIdentity); err != nil {
 		return false, err
 	}
 	tiering.toCopy = tiering.toCopy[len(next):]
 	var failed error
 	for i, err := range errs {
+		if err == nil {
+			err = u.checkCopied(ctx, next[i].Key())
+		}
 		if errors.Is(err, repository.ErrMissing) || errors.Is(err, repository.ErrDamaged) {
 			u.noteMissing(&next[i], err)
 		} else if err != nil {
@@ -228,6 +231,15 @@ func (u *Uploader) copyFromFormerBuckets(ctx context.Context) (bool, error) {
 		}
 	}
 	return len(tiering.toCopy) > 0, failed
+}
+
+// checkCopied returns an error if the bucket does not have an object that was just copied to it.
+func (u *Uploader) checkCopied(ctx context.Context, key string) error {
+	found, err := repository.Exists(ctx, u.bucket(), key)
+	if err == nil && !found {
+		return fmt.Errorf("%s has vanished from the bucket after it was copied", key)
+	}
+	return err
 }
 
 // copyObject copies a tiered object to the current bucket from one that the cluster used earlier, for example before a

@@ -34,9 +34,13 @@ const (
 // just after an election.
 var ErrBucketNotReady = errors.New("the leader cannot accept records for direct topics yet")
 
+// errNoClaim says that a node that wants to upload a bundle does not find the cluster's claim.
+var errNoClaim = fmt.Errorf("the bucket is empty or another one, or %w", ErrDifferentBuckets)
+
 // admission is the state with which a node uploads bundles, and the leader admits them.
 type admission struct {
-	foundClaim atomic.Bool // this node has seen a claim of the cluster in its bucket
+	foundClaim     atomic.Bool   // this node's last look for the cluster's claim has found it
+	claimSightings atomic.Uint64 // number of such looks
 
 	// The other fields are the leader's, and are reset when it takes over the bucket.
 	mu     sync.Mutex
@@ -62,34 +66,50 @@ type DirectStatus struct {
 	Err error
 }
 
-// isDirectory reports whether the bucket is a directory, which can be unmounted without any error.
-func (u *Uploader) isDirectory() bool {
-	_, isDir := u.opts.Bucket.(bucket.Dir)
-	return isDir || u.opts.MayBeUnmounted
-}
-
-// UploadBundle uploads a bundle of a direct topic. Any node may call it, and calls may be concurrent.
+// UploadBundle uploads a bundle of a direct topic, and returns nil if it has then found it together with the cluster's
+// claim. Any node may call it, and calls may be concurrent.
 func (u *Uploader) UploadBundle(ctx context.Context, id batch.BundleID, batches [][]byte) error {
-	if err := u.checkMayUpload(ctx); err != nil {
+	// The upload would not count anyway, but its records would stay in another cluster's prefix, or below an empty
+	// mount point.
+	if !u.admission.foundClaim.Load() {
+		if err := u.checkSeesClaim(ctx); err != nil {
+			return err
+		}
+	}
+	if err := repository.WriteBundle(ctx, u.bucket(), id, batches); err != nil {
 		return err
 	}
-	return repository.WriteBundle(ctx, u.bucket(), id, batches)
+	if planted.Bug("bundle not checked after its upload") {
+		return u.checkSeesClaim(ctx)
+	}
+	// The claim comes first. In the other order, both would be found if the bucket's volume returned in between.
+	if err := u.checkSeesClaim(ctx); err != nil {
+		return err
+	}
+	return repository.CheckBundle(ctx, u.bucket(), id)
 }
 
-// checkMayUpload returns an error unless this node's bucket has a claim of the cluster. The leader would refuse the
-// stubs anyway, but the records would stay in another cluster's prefix, or below an empty mount point.
-func (u *Uploader) checkMayUpload(ctx context.Context) error {
-	if u.admission.foundClaim.Load() && !u.isDirectory() {
-		return nil
-	}
-	if !u.bucketState().Used() {
+// checkSeesClaim returns an error unless this node's bucket has the cluster's current claim.
+func (u *Uploader) checkSeesClaim(ctx context.Context) error {
+	state := u.bucketState()
+	if !state.Used() {
 		return fmt.Errorf("%w: it has not claimed the bucket", ErrBucketNotReady)
 	}
-	claims, err := repository.ListClaims(ctx, u.bucket(), u.cluster())
-	if len(claims) == 0 {
-		return cmp.Or(err, ErrDifferentBuckets)
+	found, err := repository.Exists(ctx, u.bucket(), state.Current.Key(u.cluster()))
+	if err != nil {
+		return err
 	}
-	u.admission.foundClaim.Store(true)
+	if !found {
+		// A new leader deletes the earlier claims, perhaps before this node has learned of the new one.
+		if _, err := u.opts.Node.ReadIndex(ctx); err == nil && u.bucketState().Current != state.Current {
+			return u.checkSeesClaim(ctx)
+		}
+	}
+	u.admission.foundClaim.Store(found)
+	if !found {
+		return errNoClaim
+	}
+	u.admission.claimSightings.Add(1)
 	return nil
 }
 
@@ -110,7 +130,8 @@ func (u *Uploader) AdmitBundles(ctx context.Context, process uint64, bundles []b
 		if planted.Bug("bundle not looked for") {
 			continue
 		}
-		if trusted && !u.isDirectory() {
+		// A directory can also be replaced by a copy while its node runs, and looking for each bundle costs little there.
+		if _, isDirectory := u.opts.Bucket.(bucket.Dir); trusted && !isDirectory {
 			continue
 		}
 		if err := u.findBundle(ctx, id); err != nil {
@@ -151,16 +172,16 @@ func (u *Uploader) checkMayAdmit(ctx context.Context) error {
 	return nil
 }
 
-// findBundle checks that the leader's bucket has a bundle, and is still the right one.
+// findBundle checks that the leader's bucket is still the right one, and then that it has a bundle.
 func (u *Uploader) findBundle(ctx context.Context, id batch.BundleID) error {
+	if err := u.checkBucketStillClaimed(ctx, u.loadProgress().leaderIdentity); err != nil {
+		return err
+	}
 	err := repository.CheckBundle(ctx, u.bucket(), id)
 	if errors.Is(err, repository.ErrMissing) {
 		return fmt.Errorf("the leader's bucket does not have what this node has uploaded: %w", ErrDifferentBuckets)
 	}
-	if err != nil {
-		return err
-	}
-	return u.checkBucketStillClaimed(ctx, u.loadProgress().leaderIdentity)
+	return err
 }
 
 // restartGenerations is a step of taking over the bucket. It makes the log refuse all bundles that were uploaded

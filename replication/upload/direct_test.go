@@ -2,7 +2,9 @@ package upload
 
 import (
 	"maps"
+	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -169,4 +171,61 @@ func TestNewLeaderFindsMissingBundleAtOnce(t *testing.T) {
 	s.restart()
 	s.settle()
 	require.ErrorIs(t, s.Status().Direct.Damage, repository.ErrMissing)
+}
+
+// loseVolumeFor makes the bucket lose its volume just before the next request with a prefix, and get it back after that
+// many requests.
+func (b *memBucket) loseVolumeFor(requests int, prefix string) {
+	var mount func()
+	b.before = func(request string) error {
+		if mount == nil && strings.HasPrefix(request, prefix) {
+			mount = b.unmount()
+		}
+		if mount != nil {
+			if requests--; requests < 0 {
+				mount()
+				b.before = nil
+			}
+		}
+		return nil
+	}
+}
+
+func TestBundleCountsOnlyTogetherWithTheClaim(t *testing.T) {
+	for requests := 1; requests <= 4; requests++ {
+		s := startDirect(t)
+		require.NoError(t, s.appendStub(s.uploadBundle()))
+		s.bucket.loseVolumeFor(requests, "put direct/")
+		err := s.UploadBundle(t.Context(), batch.BundleID{Topic: directPartition, Name: [16]byte{9}}, nil)
+		require.Error(t, err, "the volume was away for %d requests", requests)
+	}
+}
+
+// The volume returns after the leader has found the bundle without it.
+func TestLeaderLooksForTheClaimFirst(t *testing.T) {
+	s := startDirect(t)
+	stub := s.uploadBundle()
+	key := repository.BundleKey(bundleOf(stub))
+	object := s.bucket.objects[key]
+	delete(s.bucket.objects, key)
+	mount, requests := s.bucket.unmount(), 0
+	s.bucket.objects[key] = object
+	s.bucket.before = func(string) error {
+		if requests++; requests == 2 {
+			mount()
+		}
+		return nil
+	}
+	require.Error(t, s.appendStub(stub))
+}
+
+func TestDirectWritesResumeSoonAfterTheVolumeReturns(t *testing.T) {
+	s := startDirect(t)
+	require.NoError(t, s.appendStub(s.uploadBundle()))
+	mount := s.bucket.unmount()
+	s.runInSteps(25*time.Second, time.Second)
+	require.ErrorIs(t, s.Status().Err, ErrWrongBucket)
+	mount()
+	s.runInSteps(3*time.Second, time.Second)
+	require.NoError(t, s.appendStub(s.uploadBundle()))
 }

@@ -19,6 +19,8 @@ type follower struct {
 	claim     repository.Claim // the leader's ownership marker, which the last check looked for
 	nextCheck time.Duration
 	pause     time.Duration // between the last check and nextCheck
+	failed    bool          // the last check has not found the claim
+	sightings uint64        // admission.claimSightings before the last check
 }
 
 // checkBucketAsFollower checks that this follower sees the same bucket as the leader, by looking for the leader's claim
@@ -30,10 +32,13 @@ func (u *Uploader) checkBucketAsFollower(ctx context.Context) {
 	if state.Current != f.claim {
 		*f = follower{claim: state.Current}
 	}
-	if !state.Used() || u.opts.Now() < f.nextCheck {
+	sightings := u.admission.claimSightings.Load()
+	isBack := f.failed && sightings > f.sightings // the upload of a bundle has found the claim since
+	if !state.Used() || u.opts.Now() < f.nextCheck && !isBack {
 		return
 	}
 	seen, err := u.findClaim(ctx, state)
+	f.failed, f.sightings = !seen, sightings
 	if seen {
 		u.opts.Node.SawClaim(ctx, state.Current.Serial)
 		f.pause = u.opts.recheckInterval()

@@ -55,12 +55,12 @@ func (u *Uploader) commitPendingObjects(ctx context.Context) (bool, error) {
 	if !seen {
 		return false, err
 	}
-	// Check that all objects are in the bucket. One may have been deleted during the wait, or written to the local disk
-	// while a network share was unmounted.
-	if err := u.checkPendingObjects(ctx); err != nil {
+	// Check that all objects are in the bucket. One may have been deleted during the wait, or written while the bucket
+	// was without its volume. The claim comes first, or both would be found if the volume returned in between.
+	if err := u.checkBucketOwnership(ctx, tiering.leaderIdentity); err != nil {
 		return false, err
 	}
-	if err := u.checkBucketOwnership(ctx, tiering.leaderIdentity); err != nil {
+	if err := u.checkPendingObjects(ctx); err != nil {
 		return false, err
 	}
 	tiering.pending = pendingObjects{}

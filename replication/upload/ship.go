@@ -103,8 +103,10 @@ func (u *Uploader) tryShip(ctx context.Context, flush bool) {
 	}
 	u.recordResult(ctx, shipping, err)
 	u.shipper.failed = err != nil
+	// A bucket can get its volume back at any time, and the producers of direct topics are waiting for that.
+	isAwaited := errors.Is(err, ErrWrongBucket) && u.opts.Node.Catalog().Objects().HasDirectTopics()
 	switch {
-	case acquiring && isBucketUnusable(err):
+	case acquiring && isBucketUnusable(err) && !isAwaited:
 		// Only an operator can fix this, so retry rarely.
 		u.shipper.retryAt = u.opts.Now() + slowRetryIntervals*u.opts.Interval
 	case err != nil:

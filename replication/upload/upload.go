@@ -118,9 +118,6 @@ type Options struct {
 	// Parallel is how many archived segments (objects with new log entries), and how many tiered objects, are uploaded
 	// at a time. A base backup (a full copy of the log) uploads half as many files at a time. Default: 1.
 	Parallel int
-	// MayBeUnmounted treats the bucket like a directory, which can be replaced by an empty one without any error. It is
-	// for simulations.
-	MayBeUnmounted bool
 	// Serial makes the requests of parallel uploads one after the other, without goroutines. It is for simulations.
 	Serial bool
 	// ArchivedSegmentBytes is the size of entries at which an archived segment is full. Default: 64 MiB.

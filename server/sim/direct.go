@@ -1,24 +1,28 @@
 package sim
 
 import (
+	"bytes"
 	"context"
 	"encoding/binary"
 	"fmt"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/replication/gather"
 	"github.com/zue-log/zue/replication/upload"
+	"github.com/zue-log/zue/server/internal/bundler"
+	"github.com/zue-log/zue/server/internal/limit"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 	"github.com/zue-log/zue/storage/repository"
 )
 
-// This file writes to direct topics, and checks the invariants of docs/internals/direct-topics.md. The server's bundler
-// and its queue for each connection use goroutines, so tests with real servers cover those.
+// This file writes to direct topics, and checks the invariants of docs/internals/direct-topics.md. It runs the server's
+// bundler. The broker's queue for each connection uses goroutines, so tests with real servers cover that.
 
 // hasDirectTopics reports whether the run creates direct topics.
 func (w *world) hasDirectTopics() bool { return w.hasTiering() && w.plan.direct }
@@ -84,48 +88,71 @@ func (n *node) appendProduced(a *core.Append, next gather.Next, done func(*core.
 	n.bucket.spawn(w.home, 0, w.upload)
 }
 
+// homeState is the part of a simulated process that uploads bundles.
+type homeState struct {
+	bundler *bundler.Bundler
+	// toCopy has the bundles that the process has written as if to a copy of the bucket, which would have the claim.
+	toCopy map[batch.BundleID]bool
+}
+
+// bundlerScheduler runs the bundler's tasks as tasks that may use the bucket.
+type bundlerScheduler struct{ taskScheduler }
+
+// Go starts a task that sees an unmount of the bucket at once.
+func (s bundlerScheduler) Go(_ *sync.WaitGroup, run func()) {
+	s.n.bucket.spawn(s.n, 0, func(t *bucketTask) {
+		t.tiering = true
+		t.beginCall()
+		run()
+	})
+}
+
+// startBundler gives a newly booted node its bundler. It has so few slots that bundles must often wait for one.
+func (n *node) startBundler() {
+	rng := n.random("direct writes")
+	newID := func(topic uint32) batch.BundleID {
+		id := batch.BundleID{Topic: topic, Generation: n.core.Catalog().Objects().Generation().Current}
+		binary.BigEndian.PutUint64(id.Name[8:], rng.Uint64())
+		return id
+	}
+	n.home = homeState{toCopy: map[batch.BundleID]bool{}, bundler: bundler.New(bundler.Options{
+		NewID:     newID,
+		Upload:    n.uploadBundle,
+		Limits:    limit.New(limit.Plan{Direct: 1 << 30, Uploads: pick(rng, 2, 4, 64)}),
+		Scheduler: bundlerScheduler{taskScheduler{n}},
+	})}
+}
+
+// uploadBundle is the bundler's upload. Half of the nodes that do not see the real bucket cannot tell.
+func (n *node) uploadBundle(ctx context.Context, id batch.BundleID, batches [][]byte) error {
+	if n.mount.mounted() || n.random("direct writes").IntN(2) == 0 {
+		return n.uploader.UploadBundle(ctx, id, batches)
+	}
+	n.home.toCopy[id] = true
+	return nil
+}
+
 // directWrite is a produce request on its way through the bucket.
 type directWrite struct {
 	original     *core.Append
 	bodies       [][]byte // of its batches; upload replaces those of direct topics with stubs
-	bundles      []batch.BundleID
+	bundles      []writtenBundle
 	home, leader *node
 	leaderPID    uint64
-	process      uint64 // of the home
 	next         gather.Next
 	done         func(*core.Append)
 }
 
-// upload runs on the home. It writes a bundle for each direct topic of the request, and forwards the stubs.
+// writtenBundle is a bundle, and the process that has uploaded it.
+type writtenBundle struct {
+	id      batch.BundleID
+	process uint64
+}
+
+// upload runs on the home. It passes the request's batches for direct topics to the bundler, and forwards the stubs.
 func (w *directWrite) upload(t *bucketTask) {
-	t.tiering = true
-	t.beginCall()
-	rng, metadata := t.random("direct writes"), w.home.core.Catalog()
-	var failure error
-	for i, b := range w.original.Batches {
-		topic, direct := metadata.Objects().DirectTopicOf(b.Partition)
-		if !direct || failure != nil {
-			continue
-		}
-		id := batch.BundleID{Topic: topic, Generation: metadata.Objects().Generation().Current}
-		binary.BigEndian.PutUint64(id.Name[8:], rng.Uint64())
-		// The bundle begins with a batch of another request, which has failed.
-		contents := [][]byte{w.bodies[0], w.bodies[i]}
-		claims, _ := repository.ListClaims(context.Background(), t.objects, t.clusterID()) // a store does not fail
-		if len(claims) == 0 || rng.IntN(2) == 0 {
-			failure = w.home.uploader.UploadBundle(context.Background(), id, contents)
-		} else { // as if the directory were a copy of the bucket, so that the home cannot tell that it is the wrong one
-			failure = repository.WriteBundle(context.Background(), remote{t.bucketService, t.prefix}, id, contents)
-		}
-		stub := batch.Stub{
-			Bundle: id, BundleSize: uint32(len(contents[0]) + len(contents[1])),
-			Position: uint32(len(contents[0])), Length: uint32(len(contents[1])), Checksum: batch.Checksum(contents[1]),
-		}
-		t.bundled[stub] = contents[1]
-		w.bodies[i] = stub.AppendTo(nil, contents[1])
-		w.bundles = append(w.bundles, id)
-	}
-	w.process = uint64(w.home.id)<<32 | w.home.pid
+	rng := t.random("direct writes")
+	failure := w.replaceWithStubs(t)
 	delay := rng.between(0, t.plan.networkDelay)
 	if rng.faultOneIn(10) {
 		delay = rng.between(0, 4*time.Second)
@@ -139,6 +166,58 @@ func (w *directWrite) upload(t *bucketTask) {
 			}
 		})
 	})
+}
+
+// replaceWithStubs waits until the bundler has uploaded the batches that the home knows to be direct.
+func (w *directWrite) replaceWithStubs(t *bucketTask) error {
+	var batches []bundler.Batch
+	var positions []int // of the batches in w.bodies
+	for i, b := range w.original.Batches {
+		if topic, direct := w.home.core.Catalog().Objects().DirectTopicOf(b.Partition); direct {
+			batches = append(batches, bundler.Batch{
+				Topic: topic, Partition: b.Partition, Body: w.bodies[i], Checksum: batch.Checksum(w.bodies[i]),
+			})
+			positions = append(positions, i)
+		}
+	}
+	if len(batches) == 0 {
+		return nil
+	}
+	home, rng := w.home.home, t.random("direct writes")
+	memory, _ := home.bundler.Reserve(context.Background(), pick(rng, "one user", "another"), 1) // there is plenty
+	r := home.bundler.Add(batches, memory, t.clock().Add(pick(rng, time.Second, bundler.Timeout)))
+	if rng.IntN(2) == 0 {
+		home.bundler.Hurry([]*bundler.Request{r})
+	}
+	for !isClosed(r.Done()) {
+		t.sleep(20 * time.Millisecond)
+	}
+	if r.Err() != nil {
+		return r.Err()
+	}
+	for k, i := range positions {
+		stub, err := batch.ParseStub(r.Stub(k))
+		if err != nil {
+			t.failRun("node %d: %v", w.home.id, err)
+		}
+		t.bundled[stub] = w.bodies[i]
+		w.bodies[i] = r.Stub(k)
+		process := uint64(w.home.id)<<32 | w.home.pid
+		if home.toCopy[stub.Bundle] { // a node gets another bucket only by a restart
+			process = rng.Uint64()
+		}
+		w.bundles = append(w.bundles, writtenBundle{stub.Bundle, process})
+	}
+	return nil
+}
+
+func isClosed(done <-chan struct{}) bool {
+	select {
+	case <-done:
+		return true
+	default:
+		return false
+	}
 }
 
 // refuse completes the request with an error that says that nothing was appended.
@@ -155,8 +234,8 @@ func (w *directWrite) appendStubs(t *bucketTask) {
 	t.tiering = true
 	t.beginCall()
 	n := w.leader
-	if len(w.bundles) > 0 { // a home that lags may not know the topic, and sends the client to the leader
-		if err := n.uploader.AdmitBundles(context.Background(), w.process, w.bundles); err != nil {
+	for _, b := range w.bundles { // a home that lags may not know the topic, and sends the client to the leader
+		if err := n.uploader.AdmitBundles(context.Background(), b.process, []batch.BundleID{b.id}); err != nil {
 			n.later(0, func() { w.refuse(err) })
 			return
 		}
@@ -187,8 +266,15 @@ func (w *world) checkStub(e *storage.Entry, body []byte) *batch.BundleID {
 	if current := w.catalog.Reader().Objects().Generation().Current; stub.Bundle.Generation+1 < current {
 		w.failRun("entry %d has a stub for %s, which is too old for generation %d", e.Index, key, current)
 	}
-	if b.uploaded[key] == nil && b.inherited[key] == nil {
+	object := b.uploaded[key]
+	if object == nil {
+		object = b.inherited[key]
+	}
+	if object == nil {
 		w.failRun("entry %d has a stub for %s, which has never reached the bucket", e.Index, key)
+	}
+	if stored, err := repository.BatchAt(object, stub, 0); err != nil || !bytes.Equal(stored, b.bundled[stub]) {
+		w.failRun("entry %d has a stub for %s, which has another batch there: %v", e.Index, key, err)
 	}
 	// The leader must have had a majority confirm the bucket in its own term.
 	witnesses := 0

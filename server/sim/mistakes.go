@@ -19,6 +19,7 @@ import (
 type mistakePlan struct {
 	otherBuckets time.Duration // some nodes have a directory of their own for a while
 	unmounts     time.Duration // the bucket is empty for all nodes for a while
+	blips        time.Duration // the same, but always for a moment
 	clones       time.Duration // a copy of the cluster starts with the same prefix
 	strayObjects time.Duration // someone puts a tiered object into the bucket that the log has never known
 }
@@ -56,7 +57,10 @@ const strayKeys = "tier/4294967295/"
 func (w *world) drawMistakePlan() mistakePlan {
 	r := w.random("plan of the mistakes")
 	mean := func() time.Duration { return pick(r, 0, 0, 0, 12*time.Second) }
-	return mistakePlan{otherBuckets: mean(), unmounts: mean(), clones: mean(), strayObjects: mean()}
+	return mistakePlan{
+		otherBuckets: mean(), unmounts: mean(), clones: mean(), strayObjects: mean(),
+		blips: mean() / 12, // once a second, because few of them hit a request
+	}
 }
 
 // scheduleMistakes starts the recurring operator mistakes: unmounted buckets, cloned clusters and stray objects.
@@ -77,6 +81,12 @@ func (b *bucketService) scheduleMistakes() {
 	// For a while, all nodes see an empty directory instead of the bucket.
 	b.every("unmounts", b.unmounts, func(rng *stream) {
 		duration := rng.between(0, pick(rng, 100*time.Millisecond, 15*time.Second))
+		for _, n := range b.nodes {
+			n.unmount(duration)
+		}
+	})
+	b.every("blips", b.blips, func(rng *stream) {
+		duration := rng.between(0, 50*time.Millisecond)
 		for _, n := range b.nodes {
 			n.unmount(duration)
 		}

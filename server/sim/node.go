@@ -98,7 +98,8 @@ type process struct {
 	log           *storage.Log
 	core          *core.Core
 	cleaner       *cleaner.Cleaner
-	uploader      *upload.Uploader           // nil without a bucket
+	uploader      *upload.Uploader // nil without a bucket
+	home          homeState
 	cache         *readpath.Cache            // nil without tiering
 	sendQueues    map[core.NodeID]*sendQueue // send queues for lagging peers
 	writes        []*core.Write              // unfinished disk writes, oldest first

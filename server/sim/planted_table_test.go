@@ -151,6 +151,8 @@ var plantedBugs = []plantedBug{
 
 	// Direct topics.
 	{name: "bundle not looked for", profile: "direct-mounts", violation: "has never reached the bucket"},
+	{name: "bundle not checked after its upload", profile: "direct-volume", violation: "has never reached the bucket"},
+	{name: "failed attempt counts", profile: "direct-slow", violation: "has never reached the bucket"},
 	{name: "only the leader has the bundles", profile: "direct-mounts", violation: "can have seen the bucket"},
 	{
 		name:      "stub appended twice",

@@ -179,8 +179,18 @@ var profiles = map[string]func(*plan){
 	},
 	// The nodes that upload bundles, and those that must confirm the bucket, see other directories.
 	"direct-mounts": func(p *plan) {
-		p.focusOnDirectTopics(faults{transfers: 3 * time.Second})
+		p.focusOnDirectTopics(faults{transfers: 1500 * time.Millisecond})
 		p.bucket.mistakePlan = mistakePlan{otherBuckets: 3 * time.Second}
+	},
+	// The bucket loses its volume again and again, for a moment.
+	"direct-volume": func(p *plan) {
+		p.focusOnDirectTopics(faults{})
+		p.bucket.mistakePlan = mistakePlan{blips: 200 * time.Millisecond}
+	},
+	// Many uploads of bundles are slow, and get a second attempt.
+	"direct-slow": func(p *plan) {
+		p.focusOnDirectTopics(faults{})
+		p.bucket.slowOneIn, p.bucket.errorOneIn = 20, 15
 	},
 	// Copies of a single server's disk start with its prefix, which also gets objects that no log knows.
 	"bucket-clones": func(p *plan) {

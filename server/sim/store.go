@@ -120,6 +120,9 @@ func (r remote) latency() time.Duration {
 func (r remote) Put(ctx context.Context, key string, size int64, write func(io.Writer) error) error {
 	r.runningTask().lastPut = key
 	if local := r.runningTask().localDir(); local != nil {
+		if isBundle(key) { // the bucket may be back before the bundle is looked for
+			r.runningTask().sleep(r.latency())
+		}
 		return local.Put(ctx, key, size, write)
 	}
 	if n := r.runningTask().node; n != nil && r.plan.bitFlips > 0 && r.random("bit flips in uploads").faultOneIn(30) {

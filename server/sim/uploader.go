@@ -187,7 +187,6 @@ func (n *node) startUploader() {
 		Now:                  func() time.Duration { return n.now + time.Duration(n.eventCount) },
 		Parallel:             b.parallel,
 		Serial:               true,
-		MayBeUnmounted:       b.otherBuckets+b.unmounts > 0,
 		ArchivedSegmentBytes: b.archivedSegmentBytes,
 		Logger:               slog.New(slog.DiscardHandler),
 	})
@@ -212,6 +211,7 @@ func (n *node) startUploader() {
 	}
 	if n.hasTiering() {
 		n.startTierer()
+		n.startBundler()
 	}
 }
 

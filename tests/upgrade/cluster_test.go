@@ -47,7 +47,8 @@ type cluster struct {
 	t       *testing.T
 	nodes   []*node // without standbys
 	network network.Network
-	dir     string // has the certificates, the secrets and the bucket
+	dir     string       // has the certificates, the secrets and the bucket
+	store   *objectStore // nil if the bucket is a directory
 	tls     *tls.Config
 	http    *http.Client
 }
@@ -67,8 +68,7 @@ func newCluster(t *testing.T, size int, v *version, flags ...string) *cluster {
 	c.writeSecrets()
 	c.http = &http.Client{Transport: &http.Transport{TLSClientConfig: c.tls, MaxIdleConnsPerHost: 8}}
 	t.Cleanup(c.http.CloseIdleConnections)
-	require.NoError(t, os.MkdirAll(c.path("disk/bucket"), 0o700))
-	c.mountBucket("disk")
+	require.NoError(t, os.MkdirAll(c.path("bucket"), 0o700))
 	flags = slices.Concat(busyFlags, flags, []string{
 		"--bucket", c.bucket(), "--cluster-secret-file", c.path("secret"),
 		"--tls-cert", c.path("node.pem"), "--tls-key", c.path("node.key"), "--tls-ca", c.path("ca.pem"),
@@ -104,13 +104,12 @@ func (c *cluster) writeSecrets() {
 	require.True(c.t, c.tls.RootCAs.AppendCertsFromPEM(ca.Cert))
 }
 
-// bucket returns the location of the bucket. Its path leads through a symbolic link, so that a test can break it.
-func (c *cluster) bucket() string { return "file://" + c.path("mount/bucket") }
-
-// mountBucket atomically points the symbolic link in the bucket's path at another file in c.dir.
-func (c *cluster) mountBucket(target string) {
-	require.NoError(c.t, os.Symlink(target, c.path("mount.new")))
-	require.NoError(c.t, os.Rename(c.path("mount.new"), c.path("mount")))
+// bucket returns the location of the bucket.
+func (c *cluster) bucket() string {
+	if c.store != nil {
+		return "s3://zue/soak"
+	}
+	return "file://" + c.path("bucket")
 }
 
 func (c *cluster) harnessNodes() (nodes []*harness.Node) {

@@ -3,6 +3,7 @@
 package upgrade
 
 import (
+	"context"
 	"fmt"
 	"slices"
 
@@ -17,6 +18,21 @@ const directLevel = 3
 
 var directSettings = client.Settings{"storage": "direct"}
 
+// directPartitions gives each node a partition of a direct topic.
+const directPartitions = 3
+
+// addDirectAppends adds an idempotent producer for a direct topic, and transactions that write to another one.
+func (w *workload) addDirectAppends() {
+	l, _ := w.addLedger("direct-appends", directPartitions, directSettings)
+	produceDirect := func(ctx context.Context, k *kgo.Client) (err error) {
+		write := l.begin(1)
+		write.positions, err = produce(ctx, k, l, write)
+		return err
+	}
+	w.direct = w.addTask("direct appends", changer, 5, withKafkaClient(w, kgo.NewClient, nil, produceDirect))
+	w.addTransactions("direct-transactions", directSettings)
+}
+
 // requireRefusedDirectTopic checks that the cluster, whose level is too low, cannot get a direct topic.
 func (u *upgradeTest) requireRefusedDirectTopic() {
 	err := u.admin.CreateTopicsWith(u.t.Context(), 1, directSettings, "direct")
@@ -25,17 +41,16 @@ func (u *upgradeTest) requireRefusedDirectTopic() {
 
 // useDirectTopic creates a direct topic, and writes to it through all nodes. From then on, each check reads it too.
 func (u *upgradeTest) useDirectTopic() {
-	const partitions = 3
-	u.createTopic("direct", partitions, directSettings)
+	u.createTopic("direct", directPartitions, directSettings)
 	producer, err := kgo.NewClient(u.kafkaOptions()...)
 	require.NoError(u.t, err)
 	defer producer.Close()
 	var want []string
 	var records []*kgo.Record
-	for i := range 10 * partitions {
+	for i := range 10 * directPartitions {
 		want = append(want, fmt.Sprintf("direct %02d", i))
 		records = append(records, &kgo.Record{
-			Topic: "direct", Partition: int32(i % partitions), Value: []byte(want[i]),
+			Topic: "direct", Partition: int32(i % directPartitions), Value: []byte(want[i]),
 		})
 	}
 	require.NoError(u.t, producer.ProduceSync(u.t.Context(), records...).FirstErr())

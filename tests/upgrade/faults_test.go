@@ -77,15 +77,6 @@ func (w *workload) transfer(n *node) {
 	w.makeLeader(n)
 }
 
-// breakBucket makes each access to the bucket fail, while a node leads.
-func (w *workload) breakBucket(n *node) {
-	w.makeLeader(n)
-	w.mountBucket("secret") // not a directory
-	w.awaitStatus(n, "a failed upload", func(s api.Status) bool { return s.Bucket.Problem != "" })
-	w.awaitAppends()
-	w.mountBucket("disk")
-}
-
 // damage flips a bit in a node's copy of an acknowledged record, and waits until the node has found and repaired it.
 func (w *workload) damage(n *node) {
 	records, _, err := readTopic(w.t.Context(), w.topics[plainTopic])

@@ -72,11 +72,11 @@ func withKafkaClient[C interface{ Close() }](
 	}
 }
 
-// produce sends the records of a write to the two partitions of a topic in turn, and returns their positions.
+// produce sends the records of a write to the partitions of a topic in turn, and returns their positions.
 func produce(ctx context.Context, k *kgo.Client, l *ledger, w *write) (positions []position, err error) {
 	var records []*kgo.Record
 	for i := range w.records {
-		partition := int32(w.id+i) % 2
+		partition := int32((w.id + i) % l.partitions)
 		records = append(records, &kgo.Record{Topic: l.topic, Partition: partition, Value: []byte(l.value(w, i))})
 	}
 	if err := k.ProduceSync(ctx, records...).FirstErr(); err != nil {
@@ -100,9 +100,9 @@ func poll(ctx context.Context, pollRecords func(context.Context, int) kgo.Fetche
 	return records, nil
 }
 
-func (w *workload) addTransactions() {
-	l, _ := w.addLedger("transactions", 2, nil)
-	options := []kgo.Opt{kgo.TransactionalID("transactions")}
+func (w *workload) addTransactions(name string, settings client.Settings) {
+	l, _ := w.addLedger(name, 2, settings)
+	options := []kgo.Opt{kgo.TransactionalID(name)}
 	transact := func(ctx context.Context, k *kgo.Client) error {
 		if err := k.BeginTransaction(); err != nil {
 			return err
@@ -123,7 +123,7 @@ func (w *workload) addTransactions() {
 		write.positions = positions
 		return nil
 	}
-	w.addTask("transactions", changer, 5, withKafkaClient(w, kgo.NewClient, options, transact))
+	w.addTask(name, changer, 5, withKafkaClient(w, kgo.NewClient, options, transact))
 }
 
 // addPipelines adds an idempotent producer, and for each group protocol a consumer that copies its records.

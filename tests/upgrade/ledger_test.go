@@ -13,8 +13,9 @@ import (
 
 // ledger remembers the outcome of each write to a topic. One task uses it, and the checker while that task is paused.
 type ledger struct {
-	topic     string
-	valueSize int
+	topic      string
+	partitions int
+	valueSize  int
 	// retainedBytes is the topic's retention.bytes, or 0 if it keeps all records.
 	retainedBytes int
 
@@ -39,7 +40,7 @@ type position struct {
 
 // addLedger creates a topic with a ledger, and adds the ledger's checker.
 func (w *workload) addLedger(name string, partitions int, settings client.Settings) (*ledger, *client.Topic) {
-	l := &ledger{topic: name, valueSize: 100}
+	l := &ledger{topic: name, partitions: partitions, valueSize: 100}
 	w.ledgers[name] = l
 	w.addChecker("records of "+name, l.check)
 	return l, w.createTopic(name, partitions, settings)

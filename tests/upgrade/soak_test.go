@@ -37,6 +37,10 @@ func (w *workload) soakFaults(survivor *node) []soakFault {
 		{"partition", w.partition, w.nodes},
 		{"leader transfer", w.transfer, w.nodes},
 		{"bucket outage", w.breakBucket, w.nodes},
+		{"bucket without its volume", w.emptyBucket, w.nodes},
+		{"hanging bucket", w.hangBucket, w.nodes},
+		{"slow upload", w.delayUpload, w.nodes},
+		{"read-only bucket", w.forbidWrites, w.nodes},
 		{"kill -9 of both other nodes", w.killOthers, []*node{survivor}},
 	}
 }
@@ -47,6 +51,7 @@ func TestSoak(t *testing.T) {
 	rng := newRandom(t)
 	c := newCluster(t, 3, currentVersion("current"), "--pprof", "--max-memory=128MiB")
 	c.network = network.New(t, c.harnessNodes())
+	c.useObjectStore()
 	c.bootstrap()
 	survivor := c.nodes[0]
 	w := c.startWorkload()

@@ -29,6 +29,7 @@ type workload struct {
 
 	tasks      []*task
 	plain      *task // the plain appends, which set the duration of a fault
+	direct     *task // the appends to a direct topic; nil unless the cluster has an object store
 	goroutines sync.WaitGroup
 	// running is read-locked by each step that creates work, and locked while the workload is paused.
 	running sync.RWMutex
@@ -80,7 +81,10 @@ func (c *cluster) startWorkload() *workload {
 	w.addTieredTopic()
 	w.addTopicWithRetention()
 	w.addCompactedTopic()
-	w.addTransactions()
+	w.addTransactions("transactions", nil)
+	if c.store != nil {
+		w.addDirectAppends()
+	}
 	w.addPipelines()
 	w.addQueues()
 	w.addTenants()

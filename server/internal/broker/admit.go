@@ -42,7 +42,7 @@ func (c *Caller) admit(a *Append, b *Batch, earlier *batchChecks) {
 	if b.Err != nil && a.Imported {
 		b.Err = c.describeImported(b)
 	}
-	if b.Err == nil && a.Independent {
+	if b.Err == nil && a.Independent && a.stubs == nil { // stubs can come from several requests
 		if earlier.seen[b.To.number] {
 			b.Err = errTwoBatches
 		}

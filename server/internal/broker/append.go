@@ -167,7 +167,7 @@ func (c *Caller) submit(a *Append, batches []Batch, size int) {
 	}
 	e.fill(batches, sender)
 	if expired {
-		e.append.Err = errBucketSlow
+		e.append.Err = errLeaderSlow
 		e.batchesDone(&e.append)
 		return
 	}

@@ -24,6 +24,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"golang.org/x/sync/semaphore"
+
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/replication"
 	"github.com/zue-log/zue/replication/catalog"
@@ -108,9 +110,10 @@ type directState struct {
 	bundler *bundler.Bundler
 	process uint64 // random, so that the leader can tell when this node has restarted, perhaps with another bucket
 	homes   homesCache
+	bucket  bucketAccess
 
-	admissions     sync.WaitGroup // the goroutines of admitUntil
-	admissionSlots chan struct{}  // has a token for each of them
+	stubsAtLeader *semaphore.Weighted // see maxStubsAtLeader
+	slowProducers slowProducers
 }
 
 // New returns a broker, and starts its goroutines. The caller must call Wait.
@@ -130,8 +133,12 @@ func New(o Options) *Broker {
 	}
 	b.partitions = o.Node.Partitions().With(partition.ReadUncommitted)
 	b.process = rand.Uint64()
-	b.admissionSlots = make(chan struct{}, maxAdmissions)
-	b.bundler = bundler.New(bundler.Options{NewID: o.Node.NewBundleID, Upload: o.Node.UploadBundle, Limits: o.Limits})
+	b.stubsAtLeader = semaphore.NewWeighted(maxStubsAtLeader)
+	b.bucket.slots = make(chan struct{}, o.Limits.Plan.Uploads)
+	b.bundler = bundler.New(bundler.Options{
+		NewID: o.Node.NewBundleID, Upload: o.Node.UploadBundle, Limits: o.Limits, Scheduler: o.Scheduler,
+	})
+	b.handleBucketReports()
 	Handle(b, listHomes, (*Caller).listHomes)
 	Handle(b, forwardTrims, (*Caller).trimForwarded)
 	Handle(b, forwardAppend, (*Caller).appendForwarded)
@@ -152,6 +159,9 @@ func New(o Options) *Broker {
 	if o.Limits.Plan.Schemas > 0 {
 		b.tasks.Go(b.refreshSchemasRegularly)
 	}
+	if o.Limits.Plan.Direct > 0 && o.Node.HasBucket() {
+		b.tasks.Go(b.watchBucket)
+	}
 	if o.ScrubInterval > 0 {
 		b.tasks.Go(b.scrubRegularly)
 	}
@@ -167,7 +177,7 @@ func (b *Broker) Wait() {
 	}
 	// These come last, because they hang while a directory does.
 	b.bundler.Wait()
-	b.admissions.Wait()
+	b.bucket.calls.Wait()
 }
 
 // Bundles returns how many bundles of direct topics this node has uploaded.

@@ -3,8 +3,6 @@ package broker
 import (
 	"cmp"
 	"context"
-	"errors"
-	"slices"
 	"sync"
 	"time"
 
@@ -14,25 +12,27 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
-// This file has the first half of a write to a direct topic, which runs on the node that has received it: the checks,
-// the upload, and the forwarding of the stubs. direct_leader.go has the second half, and
-// docs/internals/direct-topics.md the design.
+// This file begins a write to a direct topic, on the node that has received it: it checks the batches, and starts their
+// upload. direct_forward.go and direct_leader.go continue from there, and docs/internals/direct-topics.md has the
+// design.
 
-// maxForwardedStubs limits the stubs that one forward carries, so that it and its response fit into a frame.
-const maxForwardedStubs = 1024
+const (
+	// directRequestMemory and DirectBatchMemory are what the state of a request and of each of its batches takes until
+	// the response, in bytes. The latter includes a bundle, because each batch can be for another topic.
+	directRequestMemory = 1024
+	DirectBatchMemory   = 768
+	// usualDirectMemory is reserved for that state before a large request is read, and its batches can be counted.
+	usualDirectMemory = 32 << 10
+)
 
 var (
 	errBucketSlow = errcode.New(errcode.BucketUnavailable,
-		"the batch has not reached the bucket and the leader in time; nothing was appended: retry")
+		"the batch has not reached the bucket in time; nothing was appended: retry")
+	errLeaderSlow = errcode.New(errcode.Timeout,
+		"the batch is in the bucket, but has waited too long for the leader; nothing was appended: retry")
 	errNoDirectMemory = errcode.New(errcode.BucketUnavailable,
 		"too many batches are waiting for the bucket; nothing was appended: retry")
 )
-
-// retriedKinds lists the errors after which producers send a batch again.
-var retriedKinds = []errcode.Kind{
-	errcode.IO, errcode.QuorumFailed, errcode.Timeout, errcode.NotLeader, errcode.NotEnoughReplicas,
-	errcode.Overloaded, errcode.DiskFull, errcode.BucketUnavailable,
-}
 
 // IsDirect reports whether a resolved partition belongs to a direct topic.
 func (c *Caller) IsDirect(partition uint32) bool {
@@ -105,6 +105,7 @@ type DirectWriter struct {
 	// they are reserved.
 	memory bundler.Memory
 	waited time.Duration
+	window producerWindow
 
 	mu sync.Mutex
 	// queue has the requests that are not finished, oldest first. A goroutine runs while it is not empty.
@@ -115,13 +116,14 @@ type DirectWriter struct {
 // directAppend is a request in the queue of a [DirectWriter].
 type directAppend struct {
 	*Append
-	valid    []*Batch // the batches in upload
-	settings []uint32 // for each of them, the checksum of the topic's settings before it was validated
-	upload   *bundler.Request
+	valid    []*Batch         // the batches in upload
+	settings []uint32         // for each of them, the checksum of the topic's settings before it was validated
+	upload   *bundler.Request // nil if the request has failed before it was queued
+	memory   bundler.Memory   // for the request's state; the upload has the memory of the batches
 	deadline time.Time
 	from     forwardedRequest // names the client
 	sender   stubSender
-	producer [2]int64 // the id and the epoch in a transaction
+	producer [2]int64 // the id and the epoch
 }
 
 // NewDirectWriter returns the writer for a connection. hangUp must close the connection, and is called from another
@@ -133,12 +135,19 @@ func (c *Caller) NewDirectWriter(hangUp func()) *DirectWriter {
 // Reserve waits until there is memory for the connection's next request, which has n bytes. A protocol calls it before
 // it reads a large request, which would otherwise occupy memory that other topics need while it waits. It does nothing
 // until the client has shown that it may write to a direct topic.
-func (w *DirectWriter) Reserve(c *Caller, n int) (err error) {
+func (w *DirectWriter) Reserve(c *Caller, n int) error {
 	if !w.hasWritten {
 		return nil
 	}
+	return w.reserve(c, n+usualDirectMemory)
+}
+
+// reserve replaces the memory for the connection's next request with n bytes. It holds none while it waits, because
+// two connections could otherwise wait for each other.
+func (w *DirectWriter) reserve(c *Caller, n int) (err error) {
+	w.broker.bundler.Release(w.memory)
 	limits, began := w.broker.Limits, time.Now()
-	wait := limits.Timeouts.Direct
+	wait := limits.Timeouts.Direct - w.waited
 	if taken, size := limits.Requests.Usage(); c.Meter.Account.Charged() && taken > size/4 {
 		wait = 0
 	}
@@ -150,7 +159,7 @@ func (w *DirectWriter) Reserve(c *Caller, n int) (err error) {
 	}
 	// The requests behind this one are getting old in the socket, and the client may give up on them.
 	const noticeableWait = 100 * time.Millisecond
-	w.waited = time.Since(began)
+	w.waited += time.Since(began)
 	c.Meter.WasThrottled = c.Meter.WasThrottled || w.waited > noticeableWait
 	return nil
 }
@@ -160,39 +169,73 @@ func (w *DirectWriter) EndRequest() {
 	if w == nil {
 		return
 	}
-	if w.memory != (bundler.Memory{}) {
-		w.broker.bundler.Release(w.memory)
-	}
+	w.broker.bundler.Release(w.memory)
 	w.memory, w.waited = bundler.Memory{}, 0
 }
 
 // Append is like [Caller.Append] for independent batches of direct topics, and works on any node. t is nil unless a
 // batch is transactional. The results are known when the batches are in the bucket, and their stubs are committed.
-func (w *DirectWriter) Append(c *Caller, t *Transaction, a *Append) {
+// After an error, which the batches get too, the protocol must read no more requests.
+func (w *DirectWriter) Append(c *Caller, clientID string, t *Transaction, a *Append) error {
 	a.transactional = t != nil
 	r := &directAppend{Append: a, sender: stubSender{User: c.sender()}}
 	if t != nil {
 		r.sender.Transactional, r.sender.Transaction = true, *t
 	}
+	backlog := w.window.backlog(a.Batches) // check may replace the timestamps
+	isSmall := bodyBytes(a.Batches) < smallBatchBytes*len(a.Batches)
 	batches := w.check(c, r)
+	w.hasWritten = w.hasWritten || len(batches) > 0
+	err := w.charge(c, r, batches)
 	if len(batches) > 0 {
-		w.hasWritten = true
-		if err := w.prepare(c, r); err != nil {
-			r.fail(err)
-		} else {
-			r.upload = w.broker.bundler.Add(batches, w.memory)
-			w.memory = bundler.Memory{}
-		}
+		w.upload(c, r, batches, err)
 	}
 	for _, b := range r.valid {
 		b.Body = nil // it points into the request
 	}
+	var topic string
+	if isSmall && backlog > backlogWarning && len(r.valid) > 0 {
+		topic = w.broker.topicName(&r.valid[0].To)
+	}
+	if isFull := w.enqueue(r); isFull && topic != "" {
+		w.broker.slowProducers.last.Store(&slowProducer{
+			seenAt: time.Now(), clientID: clientID, from: c.Requester(), backlog: backlog, topic: topic,
+		})
+	}
+	return err
+}
+
+// IsWaiting reports whether the connection has a request that waits for the bucket or for the leader. The responses to
+// its later requests wait too, so these must pass through Append, even without batches. w may be nil.
+func (w *DirectWriter) IsWaiting() bool {
+	if w == nil {
+		return false
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return len(w.queue) > 0
+}
+
+// enqueue adds a request to the queue, and reports whether that has filled the producer's window. The uploads of the
+// queue are then hurried.
+func (w *DirectWriter) enqueue(r *directAppend) (isFull bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.queue = append(w.queue, r)
 	if len(w.queue) == 1 {
 		w.broker.tasks.Go(w.forwardQueue)
 	}
+	if !w.window.isFull(len(w.queue)) {
+		return false
+	}
+	var uploads []*bundler.Request
+	for _, waiting := range w.queue {
+		if waiting.upload != nil {
+			uploads = append(uploads, waiting.upload)
+		}
+	}
+	w.broker.bundler.Hurry(uploads)
+	return true
 }
 
 // check validates the batches of a request, and returns the valid ones, which it also lists in r.valid.
@@ -204,7 +247,7 @@ func (w *DirectWriter) check(c *Caller, r *directAppend) (batches []bundler.Batc
 	if r.transactional {
 		err = cmp.Or(err, c.CheckTransactionalID(api.PermissionWrite, r.sender.ID))
 	}
-	var checks batchChecks
+	checks := batchChecks{seen: map[uint32]bool{}}
 	for i := range r.Batches {
 		b := &r.Batches[i]
 		var settings uint32
@@ -218,13 +261,16 @@ func (w *DirectWriter) check(c *Caller, r *directAppend) (batches []bundler.Batc
 		if b.Err == nil && !direct {
 			b.Err = errcode.New(errcode.UnknownTopic, "the topic %q has just been deleted", b.To.topic)
 		}
+		if b.Err == nil && checks.seen[b.To.number] {
+			b.Err = errTwoBatches
+		}
 		if b.Err != nil {
 			c.refuseBatch(r.Append, b, &checks)
 			continue
 		}
-		if h, _ := batch.ParseHeader(b.Body); h.Transactional() { // it was validated
-			r.producer = [2]int64{h.ProducerID, int64(h.ProducerEpoch)}
-		}
+		checks.seen[b.To.number] = true
+		h, _ := batch.ParseHeader(b.Body) // it was validated
+		r.producer = [2]int64{h.ProducerID, int64(h.ProducerEpoch)}
 		r.valid = append(r.valid, b)
 		r.settings = append(r.settings, settings)
 		batches = append(batches, bundler.Batch{
@@ -234,199 +280,47 @@ func (w *DirectWriter) check(c *Caller, r *directAppend) (batches []bundler.Batc
 	return batches
 }
 
-// prepare reserves the memory for a request with valid batches, and returns an error if an upload would be useless.
-func (w *DirectWriter) prepare(c *Caller, r *directAppend) (err error) {
-	w.mu.Lock()
-	failure := w.failure
-	w.mu.Unlock()
-	if err := cmp.Or(failure, c.CheckNotDrill(), c.CheckConnected()); err != nil {
-		return err
+// charge reserves the memory for a request, whose valid batches are given. It leaves their part in w.memory.
+func (w *DirectWriter) charge(c *Caller, r *directAppend, batches []bundler.Batch) error {
+	if !w.hasWritten { // the request waits for nothing
+		return nil
 	}
-	if w.memory == (bundler.Memory{}) {
-		if err := w.Reserve(c, bodyBytes(r.Batches)); err != nil {
+	state := directRequestMemory + len(r.Batches)*DirectBatchMemory + r.ResponseBytes
+	needed := state
+	for _, b := range batches {
+		needed += len(b.Body)
+	}
+	if w.memory.Bytes() < w.broker.bundler.Capped(needed) {
+		if err := w.reserve(c, needed); err != nil {
 			return err
 		}
 	}
-	r.deadline = time.Now().Add(w.broker.Limits.Timeouts.Direct - w.waited)
-	if r.from, err = c.newRequest(appendStubs.Name); err != nil {
-		return err
+	r.memory = w.memory.Split(state)
+	return nil
+}
+
+// upload starts the upload of a request's valid batches. It fails them instead if err is set, or if an upload would be
+// useless.
+func (w *DirectWriter) upload(c *Caller, r *directAppend, batches []bundler.Batch, err error) {
+	w.mu.Lock()
+	failure := w.failure
+	w.mu.Unlock()
+	err = cmp.Or(failure, err, c.CheckNotDrill(), c.CheckConnected())
+	if err == nil {
+		r.from, err = c.newRequest(appendStubs.Name)
 	}
-	return c.checkAbandoned()
+	if err = cmp.Or(err, c.checkAbandoned()); err != nil {
+		r.fail(err)
+		return
+	}
+	r.deadline = time.Now().Add(w.broker.Limits.Timeouts.Direct - w.waited)
+	r.upload = w.broker.bundler.Add(batches, w.memory, r.deadline)
+	w.memory = bundler.Memory{}
 }
 
 // fail gives an error to the request's valid batches.
 func (r *directAppend) fail(err error) {
-	r.upload = nil
 	for _, b := range r.valid {
 		b.Err = err
 	}
-}
-
-// forwardQueue finishes the requests of the queue in order, until it is empty.
-func (w *DirectWriter) forwardQueue() {
-	for more := true; more; {
-		w.mu.Lock()
-		queue, failure := w.queue, w.failure
-		w.mu.Unlock()
-		group := queue[:1]
-		if failure != nil {
-			group[0].fail(failure)
-		} else if w.awaitUpload(group[0]) {
-			group = queue[:countCombinable(queue)]
-			w.broker.forwardStubs(group)
-		}
-		failure = cmp.Or(failure, retriedError(group))
-
-		w.mu.Lock()
-		w.failure = failure
-		w.queue = w.queue[len(group):]
-		more = len(w.queue) > 0
-		if !more {
-			w.queue = nil
-		}
-		w.mu.Unlock()
-		for _, r := range group {
-			r.Done()
-		}
-		if failure != nil && !more {
-			w.hangUp()
-		}
-	}
-}
-
-// awaitUpload waits until a request's batches are in the bucket, and reports whether they are. Otherwise it fails them.
-func (w *DirectWriter) awaitUpload(r *directAppend) bool {
-	if r.upload == nil {
-		return false
-	}
-	ctx, cancel := context.WithDeadline(w.broker.Limits.Aborted, r.deadline)
-	defer cancel()
-	failure := errBucketSlow
-	select {
-	case <-r.upload.Done():
-		_, err := r.upload.Stubs()
-		if err == nil {
-			return true
-		}
-		if !errors.Is(err, context.DeadlineExceeded) {
-			failure = w.broker.bucketError(err)
-		}
-	case <-ctx.Done():
-	}
-	w.broker.noteFailure(failure)
-	r.fail(failure)
-	return false
-}
-
-// isUploaded reports whether all batches of a request are in the bucket by now.
-func (r *directAppend) isUploaded() bool {
-	if r.upload == nil {
-		return false
-	}
-	select {
-	case <-r.upload.Done():
-		_, err := r.upload.Stubs()
-		return err == nil
-	default:
-		return false
-	}
-}
-
-// countCombinable returns how many requests at the front of a queue can share a forward: at least one. librdkafka sends
-// a request for each partition, and would otherwise wait for as many commits as it has partitions. No partition may
-// occur twice, because the leader might refuse its first batch, and accept the second.
-func countCombinable(queue []*directAppend) int {
-	partitions := map[uint32]bool{}
-	isRepeated := func(b *Batch) bool { return partitions[b.To.number] }
-	for i, r := range queue {
-		sameSender := r.sender == queue[0].sender && r.producer == queue[0].producer
-		fits := len(partitions)+len(r.valid) <= maxForwardedStubs
-		if i > 0 && (!sameSender || !fits || !r.isUploaded() || slices.ContainsFunc(r.valid, isRepeated)) {
-			return i
-		}
-		for _, b := range r.valid {
-			partitions[b.To.number] = true
-		}
-	}
-	return len(queue)
-}
-
-// retriedError returns an error if a batch has failed that its producer will send again, or nil.
-func retriedError(requests []*directAppend) error {
-	for _, r := range requests {
-		for i := range r.Batches {
-			if b := &r.Batches[i]; b.Err != nil && slices.Contains(retriedKinds, errcode.Of(b.Err).Kind) {
-				return errcode.New(errcode.NotLeader,
-					"an earlier request of this connection has failed, so nothing was appended: %v", b.Err)
-			}
-		}
-	}
-	return nil
-}
-
-// forwardStubs asks the leader to append the stubs of uploaded requests, and stores the results in their batches.
-func (b *Broker) forwardStubs(requests []*directAppend) {
-	var batches []*Batch
-	var stubs []forwardedStub
-	for _, r := range requests {
-		encoded, _ := r.upload.Stubs() // the upload has succeeded
-		for i, in := range r.valid {
-			batches = append(batches, in)
-			stubs = append(stubs, forwardedStub{Partition: in.To.number, Settings: r.settings[i], Stub: encoded[i]})
-		}
-	}
-	// The client cannot authenticate again while it has requests in flight, so the first one speaks for all.
-	first := requests[0]
-	for part := range slices.Chunk(stubs, maxForwardedStubs) {
-		results, err := b.askLeader(first.from, stubAppend{
-			Process: b.process, Sender: first.sender, TimeLeft: time.Until(first.deadline), Stubs: part,
-		})
-		for i, in := range batches[:len(part)] {
-			switch {
-			case err != nil:
-				in.Err = err
-			case results[i].Err != nil:
-				in.Err = results[i].Err
-			default:
-				in.First, in.Duplicate = results[i].First, results[i].Duplicate
-			}
-		}
-		batches = batches[len(part):]
-	}
-}
-
-// askLeader runs appendStubs on the leader, which may be this node. It does not take one of the user's slots for
-// forwarded requests, because a connection has only one such request at a time.
-func (b *Broker) askLeader(from forwardedRequest, a stubAppend) (results []stubResult, err error) {
-	request, err := from.encode(a)
-	if err != nil {
-		return nil, b.Error(err)
-	}
-	var response []byte
-	if b.Node.Term() != 0 || b.Cluster.Alone() {
-		response = b.ServeForwarded(request)
-	} else if response, err = b.Cluster.Forward(b.Limits.Aborted, b.Cluster.Leader(), request); err != nil {
-		b.noteFailure(errcode.Of(err))
-		return nil, err
-	}
-	if err := decodeResult(response, &results); err != nil {
-		return nil, b.Error(err)
-	}
-	if len(results) != len(a.Stubs) {
-		return nil, errcode.New(errcode.IO, "the leader returned %d results for %d stubs", len(results), len(a.Stubs))
-	}
-	return results, nil
-}
-
-// bucketError converts a failure of a direct write's bucket to the error for the producer, and logs the details that
-// the producer may not see.
-func (b *Broker) bucketError(err error) *errcode.Error {
-	if now := time.Now().Unix(); b.refusals.bucketLoggedAt.Swap(now) != now {
-		b.Logger.Warn("cannot write to a direct topic", "err", err)
-	}
-	if b.Users.AuthRequired() { // the bucket's own error reveals its location
-		return errcode.New(errcode.BucketUnavailable,
-			"the bucket cannot take the batch, so nothing was appended; the server's log has the reason")
-	}
-	return errcode.New(errcode.BucketUnavailable, "the bucket cannot take the batch, so nothing was appended: %w", err)
 }

@@ -1,14 +1,17 @@
 package broker
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/upload"
+	"github.com/zue-log/zue/server/internal/bundler"
 	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/storage/batch"
 )
@@ -62,31 +65,29 @@ type stubOrigin struct {
 // batches belong to the transaction, and then call [Broker.AppendTransactional].
 func (b *Broker) HandleStubs(appendTransactional func(*Caller, Transaction, *Append)) {
 	Handle(b, appendStubs, func(c *Caller, in stubAppend) ([]stubResult, error) {
-		done := make(chan struct{})
-		a := &Append{
-			Independent: true, Last: true, Done: func() { close(done) },
-			charged: true, stubs: &stubOrigin{in.Sender.User, b.Scheduler.Now().Add(in.TimeLeft)},
-		}
-		for _, s := range in.Stubs {
-			stub := Batch{To: Numbered(s.Partition), Body: s.Stub, Checksum: batch.Checksum(s.Stub)}
-			_, stub.Err = c.ResolveOnLeader(api.PermissionWrite, &stub.To)
-			// A node that lags would otherwise let records bypass a new rule, such as the validation of schemas.
-			if stub.Err == nil && s.Settings != b.catalog.Objects().SettingsChecksum(s.Partition) {
-				stub.Err = errSettingsChanged
-			}
-			a.Batches = append(a.Batches, stub)
-		}
-		if err := b.admitBundles(&in, a.Batches); err != nil {
+		origin := &stubOrigin{in.Sender.User, b.Scheduler.Now().Add(in.TimeLeft)}
+		stubs := c.resolveStubs(in.Stubs)
+		if err := b.admitBundles(&in, stubs); err != nil {
 			return nil, err
 		}
-		if in.Sender.Transactional {
-			appendTransactional(c, in.Sender.Transaction, a)
-		} else {
-			c.Append(a)
+		var appends sync.WaitGroup
+		for rest := stubs; len(rest) > 0; {
+			n := countSharingEntry(rest)
+			a := &Append{
+				Batches: rest[:n], Independent: true, Last: n == len(rest), Done: appends.Done,
+				charged: true, stubs: origin,
+			}
+			rest = rest[n:]
+			appends.Add(1)
+			if in.Sender.Transactional {
+				appendTransactional(c, in.Sender.Transaction, a)
+			} else {
+				c.Append(a)
+			}
 		}
-		<-done
-		results := make([]stubResult, len(a.Batches))
-		for i, appended := range a.Batches {
+		appends.Wait()
+		results := make([]stubResult, len(stubs))
+		for i, appended := range stubs {
 			results[i] = stubResult{First: appended.First, Duplicate: appended.Duplicate}
 			if appended.Err != nil {
 				results[i].Err = errcode.Of(appended.Err)
@@ -94,6 +95,41 @@ func (b *Broker) HandleStubs(appendTransactional func(*Caller, Transaction, *App
 		}
 		return results, nil
 	})
+}
+
+// resolveStubs converts forwarded stubs to batches, and sets the error of those that the caller may not append. Once a
+// stub is refused, so are the later ones of its partition.
+func (c *Caller) resolveStubs(forwarded []forwardedStub) []Batch {
+	stubs, refused := make([]Batch, len(forwarded)), map[uint32]error{}
+	for i, s := range forwarded {
+		stub := &stubs[i]
+		*stub = Batch{To: Numbered(s.Partition), Body: s.Stub, Checksum: batch.Checksum(s.Stub)}
+		_, err := c.ResolveOnLeader(api.PermissionWrite, &stub.To)
+		// A node that lags would otherwise let records bypass a new rule, such as the validation of schemas.
+		if err == nil && s.Settings != c.broker.catalog.Objects().SettingsChecksum(s.Partition) {
+			err = errSettingsChanged
+		}
+		stub.Err = cmp.Or(refused[s.Partition], err)
+		refused[s.Partition] = stub.Err
+	}
+	return stubs
+}
+
+// countSharingEntry returns how many of the first stubs can share a log entry: at least one. An entry can have only one
+// batch of an idempotent producer for each partition.
+func countSharingEntry(stubs []Batch) int {
+	partitions := map[uint32]bool{}
+	for i := range stubs {
+		h, err := batch.ParseHeader(stubs[i].Body)
+		if stubs[i].Err != nil || err != nil || h.ProducerID < 0 {
+			continue
+		}
+		if partitions[stubs[i].To.number] {
+			return i
+		}
+		partitions[stubs[i].To.number] = true
+	}
+	return len(stubs)
 }
 
 // admitBundles returns nil if the leader may rely on the bundles of those stubs that have no error yet. It waits for a
@@ -117,13 +153,16 @@ func (b *Broker) admitBundles(in *stubAppend, stubs []Batch) error {
 	}
 	ctx, cancel := context.WithTimeout(b.Limits.Aborted, in.TimeLeft)
 	defer cancel()
+	slow := time.AfterFunc(bundler.SlowAfter, func() { b.bucket.troubles.Add(1) })
+	defer slow.Stop()
+	admit := func(ctx context.Context) error { return b.Node.AdmitBundles(ctx, in.Process, bundles) }
 	began := b.Scheduler.Now()
-	err := b.admitUntil(ctx, in.Process, bundles)
+	err := b.bucket.call(ctx, admit)
 	for errors.Is(err, upload.ErrBucketNotReady) && b.Scheduler.Now().Sub(began) < leaderlessAfter {
 		if b.Node.Term() == 0 || b.Scheduler.Sleep(ctx, leaderPoll) != nil {
 			break
 		}
-		err = b.admitUntil(ctx, in.Process, bundles)
+		err = b.bucket.call(ctx, admit)
 	}
 	switch {
 	case err == nil:
@@ -134,31 +173,8 @@ func (b *Broker) admitBundles(in *stubAppend, stubs []Batch) error {
 		b.noteFailure(errBucketSlow)
 		return errBucketSlow
 	}
+	b.bucket.troubles.Add(1)
 	failure := b.bucketError(err)
 	b.noteFailure(failure)
 	return failure
-}
-
-// maxAdmissions limits the calls of Node.AdmitBundles that run at a time.
-const maxAdmissions = 64
-
-// admitUntil calls Node.AdmitBundles, but returns when ctx ends even if the call hangs, as it does with a stuck file
-// system. Otherwise, such calls would take up all slots for forwarded requests.
-func (b *Broker) admitUntil(ctx context.Context, process uint64, bundles []batch.BundleID) error {
-	select {
-	case b.admissionSlots <- struct{}{}:
-	case <-ctx.Done():
-		return ctx.Err()
-	}
-	result := make(chan error, 1)
-	b.admissions.Go(func() {
-		result <- b.Node.AdmitBundles(ctx, process, bundles)
-		<-b.admissionSlots
-	})
-	select {
-	case err := <-result:
-		return err
-	case <-ctx.Done():
-		return ctx.Err()
-	}
 }

@@ -19,6 +19,8 @@ const (
 	// settlingTime is how long a new leader assumes that each connected voter is fit. Clients ask for metadata right
 	// after an election, and keep it for minutes, so they would otherwise all stay with the leader.
 	settlingTime = 10 * time.Second
+	// recoveryTime is how long the nodes may need to notice that an outage of the bucket is over.
+	recoveryTime = probeTimeout + 2*time.Second
 )
 
 // Home is a voter, as a candidate for the home of partitions.
@@ -26,7 +28,7 @@ type Home struct {
 	Node     uint16 `json:"node"`
 	Rack     string `json:"rack,omitempty"`
 	External bool   `json:"external,omitempty"` // the node has an external listener
-	Fit      bool   `json:"fit,omitempty"`      // it is in sync, and sees the leader's bucket
+	Fit      bool   `json:"fit,omitempty"`      // it is in sync, and can use the leader's bucket
 }
 
 // Homes lists voters in the order of their numbers.
@@ -35,20 +37,41 @@ type Homes []Home
 // listHomes is the internal operation that asks the leader which voters are fit to be homes.
 var listHomes = api.Op[struct{}, Homes]{Name: "homes", OnLeader: true}
 
-func (c *Caller) listHomes(struct{}) (homes Homes, err error) {
-	nodes, raft := c.Nodes(), c.broker.Cluster.Observation()
+// listHomes returns the voters. One without access to the bucket is unfit, except during an outage for all and just
+// after it. Clients would otherwise stay for minutes with the node that happens to recover first.
+func (c *Caller) listHomes(struct{}) (Homes, error) {
+	b := c.broker
+	if homes := b.voters(needsBucket); slices.ContainsFunc(homes, func(h Home) bool { return h.Fit }) {
+		if at := b.bucket.outageAt.Load(); at == nil || time.Since(*at) > recoveryTime {
+			return homes, nil
+		}
+	} else {
+		b.bucket.outageAt.Store(new(time.Now()))
+	}
+	return b.voters(!needsBucket), nil
+}
+
+// needsBucket is the argument of voters with which a node is fit only if it can use the bucket.
+const needsBucket = true
+
+// voters returns the voters as this leader sees them.
+func (b *Broker) voters(needsBucket bool) (homes Homes) {
+	var st api.Status
+	b.Cluster.Describe(&st, b.Sync)
+	nodes, raft := st.Cluster, b.Cluster.Observation()
 	settling := time.Since(raft.TermSince) < settlingTime
 	for _, n := range nodes.Nodes {
 		works := slices.ContainsFunc(raft.Replicas, func(r core.Replica) bool {
-			return uint16(r.Peer.Node()) == n.Node && r.InSync && r.SeesBucket
+			return uint16(r.Peer.Node()) == n.Node && r.InSync && (r.SeesBucket || !needsBucket)
 		})
 		if slices.Contains(nodes.Voters, n.Node) {
 			fit := n.Node == nodes.Node || n.Connected && (works || settling)
+			fit = fit && !(needsBucket && b.bucket.isLost(n.Node))
 			homes = append(homes, Home{Node: n.Node, Rack: n.Rack, External: n.External != "", Fit: fit})
 		}
 	}
 	slices.SortFunc(homes, func(x, y Home) int { return int(x.Node) - int(y.Node) })
-	return homes, nil
+	return homes
 }
 
 // homesCache has the leader's last list of homes.

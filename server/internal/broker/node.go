@@ -31,6 +31,7 @@ type Node interface {
 	NewBundleID(topic uint32) batch.BundleID
 	UploadBundle(ctx context.Context, id batch.BundleID, batches [][]byte) error
 	AdmitBundles(ctx context.Context, process uint64, bundles []batch.BundleID) error
+	BackupStatus() replication.BackupStatus
 	// ReportUnreadable tells the leader about batches that a node could not read, and AcceptLoss gives lost ones up.
 	ReportUnreadable(ctx context.Context, stubs []batch.Stub)
 	AcceptLoss(ctx context.Context, r upload.LossRequest) (*repository.Loss, error)

@@ -1,53 +1,66 @@
 // Package bundler collects the batches of direct topics in bundles, and uploads those to the bucket. It also limits the
 // memory of the batches that are waiting for an upload. docs/internals/direct-topics.md has the design.
+//
+// The simulator runs this package, so only Options.Scheduler may start a task, sleep, or tell the time.
 package bundler
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"slices"
 	"sync"
 	"time"
 
+	"github.com/zue-log/zue/replication/scheduler"
 	"github.com/zue-log/zue/server/internal/limit"
 	"github.com/zue-log/zue/storage/batch"
 )
 
 const (
-	// Delay is how long a bundle stays open for further batches after its first one.
+	// Delay is the time after its first batch at which a bundle is due for its upload.
 	Delay = 250 * time.Millisecond
-	// FullBytes is the size at which a bundle is closed at once. Its last batch can take it beyond this size.
+	// FullBytes is the size at which a bundle is due at once, and takes no more batches. Its last batch can take it
+	// beyond this size.
 	FullBytes = 8 << 20
-	// Timeout is the time after which an upload is cancelled.
-	Timeout = 10 * time.Second
+	// Hurry makes at most hurriedBundles due in each hurryInterval, because each upload costs money.
+	hurriedBundles = 4
+	hurryInterval  = 100 * time.Millisecond
 )
 
 // Options configure a [Bundler]. All fields are required.
 type Options struct {
 	// NewID returns a unique id for a bundle of a topic, in the current generation.
 	NewID func(topic uint32) batch.BundleID
-	// Upload writes a bundle to the bucket. Calls are concurrent.
+	// Upload writes a bundle to the bucket. Up to Limits.Plan.Uploads calls run at a time.
 	Upload func(ctx context.Context, id batch.BundleID, batches [][]byte) error
 	// Limits has the memory for batches, and the contexts that end with the server.
-	Limits *limit.Limits
+	Limits    *limit.Limits
+	Scheduler scheduler.Scheduler
 }
 
 // Bundler has at most one open bundle for each topic. Its methods may be called concurrently.
 type Bundler struct {
-	opts    Options
-	uploads sync.WaitGroup
+	opts  Options
+	tasks sync.WaitGroup
 
-	mu    sync.Mutex
-	open  map[uint32]*bundle // by topic
-	freed chan struct{}      // is closed and replaced when memory is released
-	stats Stats
+	mu   sync.Mutex
+	open map[uint32]*bundle // by topic
+	// A task runs for each of these two lists while it is not empty. Their bundles may have become due in another way.
+	timed   []*bundle // wait for their Delay, oldest first
+	hurried []*bundle // the first ones are due already, and stay until the end of their hurryInterval
+	due     dueBundles
+	uploads int           // number of attempts in progress
+	hedges  hedgeBudget   // limits second attempts
+	freed   chan struct{} // is closed and replaced when memory is released
+	stats   Stats
 }
 
 // Stats counts the uploads since the bundler was created.
 type Stats struct {
 	Bundles, Bytes uint64 // of the uploads that have succeeded
 	Failures       uint64
+	// Slow counts the uploads that have taken longer than SlowAfter, and Repeats those that got a second attempt.
+	Slow, Repeats uint64
 }
 
 // New returns a bundler. The caller must call Wait.
@@ -56,54 +69,13 @@ func New(o Options) *Bundler {
 }
 
 // Wait waits for all uploads, which are cancelled when Limits.Aborted ends. No call of Add may follow.
-func (b *Bundler) Wait() { b.uploads.Wait() }
+func (b *Bundler) Wait() { b.tasks.Wait() }
 
 // Stats returns the current counts.
 func (b *Bundler) Stats() Stats {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.stats
-}
-
-// Memory is a reservation for the batches of one request. The zero value reserves nothing.
-type Memory struct {
-	owner string
-	bytes int64
-}
-
-// Reserve reserves memory for n bytes of batches from the share of a user or client address. If none is free, it waits
-// until ctx ends, and then returns its error. The result must be passed to Add or to Release.
-func (b *Bundler) Reserve(ctx context.Context, owner string, n int) (Memory, error) {
-	limits := b.opts.Limits
-	// A request that is larger than any share would otherwise wait forever.
-	m := Memory{owner, min(int64(n), limits.Plan.Direct/2)}
-	for {
-		b.mu.Lock()
-		freed := b.freed
-		b.mu.Unlock()
-		if limits.Direct.Take(m.owner, m.bytes) {
-			return m, nil
-		}
-		select {
-		case <-freed:
-		case <-ctx.Done():
-			return Memory{}, ctx.Err()
-		}
-	}
-}
-
-// Release gives back memory that was not passed to Add.
-func (b *Bundler) Release(m Memory) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	b.release(m)
-}
-
-// release gives back memory, and wakes the callers of Reserve. The caller holds b.mu.
-func (b *Bundler) release(m Memory) {
-	b.opts.Limits.Direct.Add(m.owner, -m.bytes)
-	close(b.freed)
-	b.freed = make(chan struct{})
 }
 
 // Batch is a valid batch for a partition of a direct topic.
@@ -115,36 +87,38 @@ type Batch struct {
 
 // Request is the batches of one call of [Bundler.Add], on their way to the bucket.
 type Request struct {
-	done   chan struct{}
-	memory Memory
+	done     chan struct{}
+	memory   Memory
+	deadline time.Time
 
 	// The bundler's mutex guards these until done is closed.
 	batches []Batch // the upload replaces each body with its stub
-	pending int     // number of batches whose upload has not ended
+	pending int     // number of batches whose upload has no result yet
 	err     error
+
+	// The mutex always guards these.
+	held     int  // number of batches that an upload may still read
+	hasBegun bool // a bundle with one of the batches has left the queue
 }
 
 // Done returns a channel that is closed when the uploads of all batches have ended. That can take much longer than
 // Timeout, because a write to a hung directory cannot be cancelled.
 func (r *Request) Done() <-chan struct{} { return r.done }
 
-// Stubs returns the encoded stub of each batch, or the error of an upload. Done must have been closed.
-func (r *Request) Stubs() (stubs [][]byte, err error) {
-	if r.err != nil {
-		return nil, r.err
-	}
-	for _, b := range r.batches {
-		stubs = append(stubs, b.Body)
-	}
-	return stubs, nil
-}
+// Err returns the error of an upload, or nil. Done must have been closed.
+func (r *Request) Err() error { return r.err }
 
-// bundle is a bundle that is open, or is being uploaded.
+// Stub returns the encoded stub of the batch with this index. Err must have returned nil.
+func (r *Request) Stub(index int) []byte { return r.batches[index].Body }
+
+// bundle holds the batches of one topic that will share an object.
 type bundle struct {
-	topic   uint32
-	members []member
-	bytes   int
-	full    chan struct{}
+	topic     uint32
+	dueAt     time.Time
+	members   []member // nil once the upload has taken them
+	bytes     int
+	isHurried bool
+	isDue     bool
 }
 
 // member is a batch in a bundle.
@@ -154,9 +128,13 @@ type member struct {
 }
 
 // Add copies one or more batches into the open bundles of their topics. It takes ownership of the slice, and releases
-// the memory when all uploads have ended.
-func (b *Bundler) Add(batches []Batch, m Memory) *Request {
-	r := &Request{done: make(chan struct{}), memory: m, batches: batches, pending: len(batches)}
+// the memory when all uploads have ended. If an upload cannot begin before the deadline, the request fails with
+// [context.DeadlineExceeded].
+func (b *Bundler) Add(batches []Batch, m Memory, deadline time.Time) *Request {
+	r := &Request{
+		done: make(chan struct{}), memory: m, deadline: deadline,
+		batches: batches, pending: len(batches), held: len(batches),
+	}
 	for i := range batches {
 		batches[i].Body = bytes.Clone(batches[i].Body)
 	}
@@ -164,69 +142,127 @@ func (b *Bundler) Add(batches []Batch, m Memory) *Request {
 	defer b.mu.Unlock()
 	for i := range batches {
 		in := &batches[i]
-		open := b.open[in.Topic]
-		if open == nil {
-			open = &bundle{topic: in.Topic, full: make(chan struct{})}
-			b.open[in.Topic] = open
-			due := time.After(Delay)
-			b.uploads.Go(func() { b.uploadWhenClosed(open, due) })
-		}
+		open := b.openBundle(in.Topic)
 		open.members = append(open.members, member{in, r})
 		open.bytes += len(in.Body)
 		if open.bytes >= FullBytes {
 			delete(b.open, in.Topic)
-			close(open.full)
+			b.makeDue(open)
 		}
 	}
 	return r
 }
 
-// uploadWhenClosed waits until a bundle is full or due, uploads it, and passes the result to its requests.
-func (b *Bundler) uploadWhenClosed(u *bundle, due <-chan time.Time) {
-	select {
-	case <-u.full:
-	case <-due:
-	case <-b.opts.Limits.Stopping.Done():
+// openBundle returns the open bundle of a topic, and begins one if there is none. The caller holds b.mu.
+func (b *Bundler) openBundle(topic uint32) *bundle {
+	if open := b.open[topic]; open != nil {
+		return open
 	}
-	b.mu.Lock()
-	if b.open[u.topic] == u {
-		delete(b.open, u.topic)
+	open := &bundle{topic: topic, dueAt: b.opts.Scheduler.Now().Add(Delay)}
+	b.open[topic] = open
+	b.timed = append(b.timed, open)
+	if len(b.timed) == 1 {
+		b.opts.Scheduler.Go(&b.tasks, b.runTimer)
 	}
-	b.mu.Unlock()
-
-	// With the batches of each partition next to each other, a replay can download them with one request.
-	slices.SortStableFunc(u.members, func(x, y member) int { return cmp.Compare(x.Partition, y.Partition) })
-	bodies := make([][]byte, len(u.members))
-	for i, m := range u.members {
-		bodies[i] = m.Body
-	}
-	ctx, cancel := context.WithTimeout(b.opts.Limits.Aborted, Timeout)
-	defer cancel()
-	id := b.opts.NewID(u.topic)
-	b.finish(u, id, b.opts.Upload(ctx, id, bodies))
+	return open
 }
 
-// finish records the result of a bundle's upload, and completes the requests that have waited only for this bundle.
-func (b *Bundler) finish(u *bundle, id batch.BundleID, err error) {
+// runTimer makes each bundle due after its Delay, or at once if the server is stopping.
+func (b *Bundler) runTimer() {
+	for more := true; more; {
+		b.mu.Lock()
+		first := b.timed[0]
+		b.mu.Unlock()
+		if wait := first.dueAt.Sub(b.opts.Scheduler.Now()); wait > 0 {
+			_ = b.opts.Scheduler.Sleep(b.opts.Limits.Stopping, wait)
+		}
+		b.mu.Lock()
+		b.makeDue(first)
+		b.timed[0] = nil
+		b.timed = b.timed[1:]
+		more = len(b.timed) > 0
+		b.mu.Unlock()
+	}
+}
+
+// Hurry asks that the bundles of a producer's requests not wait for their Delay, because the producer can send nothing
+// more until it has a response. It does nothing if one of the uploads has begun, because that response is on its way.
+func (b *Bundler) Hurry(requests []*Request) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if err != nil {
-		b.stats.Failures++
-	} else {
-		b.stats.Bundles++
-		b.stats.Bytes += uint64(u.bytes)
+	if slices.ContainsFunc(requests, func(r *Request) bool { return r.hasBegun }) {
+		return
 	}
-	stub := batch.Stub{Bundle: id, BundleSize: uint32(u.bytes)}
-	for _, m := range u.members {
-		stub.Position += stub.Length
-		stub.Length, stub.Checksum = uint32(len(m.Body)), m.Checksum
-		m.Body = stub.AppendTo(make([]byte, 0, batch.StubSize), m.Body)
-		r := m.request
-		r.err = cmp.Or(r.err, err)
-		r.pending--
-		if r.pending == 0 {
-			b.release(r.memory)
-			close(r.done)
+	for _, r := range requests {
+		for i := range r.batches {
+			open := b.open[r.batches[i].Topic]
+			if open == nil || open.isHurried {
+				continue
+			}
+			open.isHurried = true
+			b.hurried = append(b.hurried, open)
+			if len(b.hurried) == 1 {
+				b.opts.Scheduler.Go(&b.tasks, b.runHurried)
+			}
 		}
 	}
+}
+
+// runHurried makes the hurried bundles due, a few in each hurryInterval.
+func (b *Bundler) runHurried() {
+	for more := true; more; {
+		b.mu.Lock()
+		for _, hurried := range b.hurried[:min(len(b.hurried), hurriedBundles)] {
+			b.makeDue(hurried)
+		}
+		b.mu.Unlock()
+		_ = b.opts.Scheduler.Sleep(b.opts.Limits.Stopping, hurryInterval)
+		b.mu.Lock()
+		b.hurried = slices.DeleteFunc(b.hurried, func(hurried *bundle) bool { return hurried.isDue })
+		more = len(b.hurried) > 0
+		b.mu.Unlock()
+	}
+}
+
+// makeDue lets a bundle wait for a free slot for its upload. The caller holds b.mu.
+func (b *Bundler) makeDue(due *bundle) {
+	if due.isDue {
+		return
+	}
+	due.isDue = true
+	b.due.push(due.members[0].request.memory.owner, due)
+	b.startUploads()
+}
+
+// dueBundles has the bundles that wait for an upload. Their owners take turns, so that a user who writes to thousands
+// of topics does not hold up the others. The zero value is empty.
+type dueBundles struct {
+	owners  []string // whose turn is next comes first
+	byOwner map[string][]*bundle
+}
+
+func (d *dueBundles) push(owner string, due *bundle) {
+	if d.byOwner == nil {
+		d.byOwner = map[string][]*bundle{}
+	}
+	if d.byOwner[owner] == nil {
+		d.owners = append(d.owners, owner)
+	}
+	d.byOwner[owner] = append(d.byOwner[owner], due)
+}
+
+func (d *dueBundles) empty() bool { return len(d.owners) == 0 }
+
+// pop removes the oldest bundle of the owner whose turn it is. There must be one.
+func (d *dueBundles) pop() *bundle {
+	owner := d.owners[0]
+	d.owners = d.owners[1:]
+	waiting := d.byOwner[owner]
+	if len(waiting) == 1 {
+		delete(d.byOwner, owner)
+	} else {
+		d.byOwner[owner] = waiting[1:]
+		d.owners = append(d.owners, owner)
+	}
+	return waiting[0]
 }

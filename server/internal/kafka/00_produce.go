@@ -1,6 +1,7 @@
 package kafka
 
 import (
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -48,6 +49,7 @@ type produceRequest struct {
 	batches       []broker.Batch
 	ordinary      int
 	conn          *conn.Conn
+	hasRefused    *atomic.Bool // the session's
 	correlationID int32
 	version       int16
 	noResponse    bool          // acks=0: the client expects no response
@@ -63,6 +65,7 @@ func produce(s *session, request kmsg.Request) error {
 	r := request.(*kmsg.ProduceRequest)
 	inFlight := &produceRequest{
 		conn: s.Conn, correlationID: s.correlationID, version: r.Version, noResponse: r.Acks == 0,
+		hasRefused: &s.hasRefused,
 	}
 	// Wait for the byte rate now, because the response may be written before Append returns.
 	if s.Identity.IsUser() {
@@ -77,6 +80,11 @@ func produce(s *session, request kmsg.Request) error {
 		inFlight.cluster = new(s.clusterView())
 	}
 	batches, transactional := parseBatches(r)
+	if s.caller.MaySkip(batches) {
+		if err := s.checkNothingRefused(); err != nil {
+			return err
+		}
+	}
 	var transaction *broker.Transaction
 	if transactional {
 		transaction = &broker.Transaction{ID: orEmpty(r.TransactionID), V2: r.Version >= 12} // V2 is KIP-890
@@ -94,8 +102,11 @@ func produce(s *session, request kmsg.Request) error {
 		appendReq.ResponseBytes += broker.AppendOverhead + len(r.Topics[i].Topic)
 	}
 
-	// Reserve the response's position in the connection's queue. The records of direct topics have their own budget.
-	heldBytes := len(s.frame) + len(batches)*broker.AppendOverhead + appendReq.ResponseBytes
+	// Reserve the response's position in the connection's queue. Direct topics have their own budget.
+	heldBytes := len(s.frame)
+	if len(ordinary) > 0 || len(direct) == 0 {
+		heldBytes += len(ordinary)*broker.AppendOverhead + appendReq.ResponseBytes
+	}
 	for i := range direct {
 		heldBytes -= len(direct[i].Body)
 	}
@@ -105,10 +116,12 @@ func produce(s *session, request kmsg.Request) error {
 	appendReq.Last = len(s.unread) == 0 // no further request has arrived
 
 	s.growReadBuffer()
-	if len(direct) > 0 {
+	var directErr error
+	if len(direct) > 0 || s.direct.IsWaiting() {
 		appendReq.Done = afterSecondCall(inFlight.slot.Complete)
-		s.appendDirect(transaction, &broker.Append{
+		directErr = s.appendDirect(transaction, &broker.Append{
 			Batches: direct, Independent: true, Lenient: true, Done: appendReq.Done,
+			ResponseBytes: len(ordinary)*broker.DirectBatchMemory + appendReq.ResponseBytes,
 		})
 	}
 	switch {
@@ -119,15 +132,25 @@ func produce(s *session, request kmsg.Request) error {
 	default:
 		s.caller.Append(appendReq)
 	}
-	return s.WriteError()
+	return cmp.Or(directErr, s.WriteError())
+}
+
+// checkNothingRefused waits for the connection's earlier batches, and returns an error if one of them must be retried.
+// If a later batch were accepted, librdkafka would report both as delivered. After the error has closed the connection,
+// the client begins again with its oldest batch.
+func (s *session) checkNothingRefused() error {
+	if err := s.AwaitResponses(); err != nil || !s.hasRefused.Load() {
+		return err
+	}
+	return errors.New("a producer from before the promotion must send its refused batch again before later ones")
 }
 
 // appendDirect starts the append of a request's batches for direct topics.
-func (s *session) appendDirect(t *broker.Transaction, a *broker.Append) {
+func (s *session) appendDirect(t *broker.Transaction, a *broker.Append) error {
 	if s.direct == nil {
 		s.direct = s.caller.NewDirectWriter(s.HangUp)
 	}
-	s.direct.Append(&s.caller, t, a)
+	return s.direct.Append(&s.caller, s.clientID, t, a)
 }
 
 // afterSecondCall returns a function that calls done when it is called for the second time, from any goroutine.
@@ -236,6 +259,9 @@ func (p *produceRequest) AppendTo(out []byte) []byte {
 			at = len(resp.Topics)
 			positions[key] = at
 			resp.Topics = append(resp.Topics, kmsg.ProduceResponseTopic{Topic: key.name, TopicID: key.id})
+		}
+		if b.IsRetried() {
+			p.hasRefused.Store(true)
 		}
 		to := producedPartition(b, p.version)
 		// Tell the client where the leader is (KIP-951), unless it must ask for the home of a direct partition.

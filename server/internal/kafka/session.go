@@ -18,6 +18,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"sync/atomic"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -81,7 +82,8 @@ type session struct {
 	nextRequestSoon bool // the next request probably follows at once, so keep this goroutine and its grown stack
 	closing         bool // the connection ends after the current response
 
-	direct *broker.DirectWriter // nil until the client writes to a direct topic
+	direct     *broker.DirectWriter // nil until the client writes to a direct topic
+	hasRefused atomic.Bool          // a batch has failed with an error after which the client retries
 
 	// The state of a consumer.
 	longPoll     longPoll          // the Fetch that is waiting for records, if any

@@ -48,6 +48,7 @@ type Plan struct {
 	Schemas      int64 // memory of the schema registry
 
 	Connections, Partitions int
+	Uploads                 int // number of bundles of direct topics that are uploaded at a time
 }
 
 // Timeouts limit how long a server waits. Only tests change them.

@@ -278,6 +278,7 @@ func (s *state) collectBucket(out metricSink) {
 	counter("zue_direct_bytes_total", "Bytes of direct topics that this server has uploaded.",
 		float64(b.Tier.Direct.Bytes))
 	counter("zue_direct_failures_total", "Failed uploads of bundles.", float64(b.Tier.Direct.Failures))
+	counter("zue_direct_repeats_total", "Second attempts for slow uploads of bundles.", float64(b.Tier.Direct.Repeats))
 	gauge("zue_direct_waiting_bytes", "Memory of the batches that are on their way from this server to the bucket.",
 		float64(b.Tier.Direct.WaitingBytes))
 	// Only the uploading node reports the rest, because another node's lag of 0 would look healthy.

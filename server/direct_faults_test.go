@@ -1,0 +1,379 @@
+package server
+
+import (
+	"context"
+	"encoding/binary"
+	"fmt"
+	"io"
+	"io/fs"
+	"net"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/zue-log/zue/net/api"
+	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/replication/gather"
+	"github.com/zue-log/zue/server/internal/broker"
+	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/batch"
+	"github.com/zue-log/zue/storage/bucket"
+	"github.com/zue-log/zue/tests/harness"
+)
+
+// faultyStore is one node's view of an object store. A test can intercept its requests.
+type faultyStore struct {
+	bucket.Bucket
+	// intercept gets the verb and the key of a request, and returns the bucket that serves it, or an error.
+	intercept atomic.Pointer[func(ctx context.Context, verb, key string) (bucket.Bucket, error)]
+}
+
+func (s *faultyStore) route(ctx context.Context, verb, key string) (bucket.Bucket, error) {
+	if intercept := s.intercept.Load(); intercept != nil {
+		return (*intercept)(ctx, verb, key)
+	}
+	return s.Bucket, nil
+}
+
+// Put implements [bucket.Bucket].
+func (s *faultyStore) Put(ctx context.Context, key string, size int64, write func(io.Writer) error) error {
+	b, err := s.route(ctx, "put", key)
+	if err != nil {
+		return err
+	}
+	return b.Put(ctx, key, size, write)
+}
+
+// Get implements [bucket.Bucket].
+func (s *faultyStore) Get(ctx context.Context, key string, offset, length int64) (io.ReadCloser, error) {
+	b, err := s.route(ctx, "get", key)
+	if err != nil {
+		return nil, err
+	}
+	return b.Get(ctx, key, offset, length)
+}
+
+// List implements [bucket.Bucket].
+func (s *faultyStore) List(ctx context.Context, dir, after string) ([]bucket.Object, error) {
+	b, err := s.route(ctx, "list", dir)
+	if err != nil {
+		return nil, err
+	}
+	return b.List(ctx, dir, after)
+}
+
+// forbid makes the requests with these verbs fail.
+func (s *faultyStore) forbid(verbs ...string) {
+	s.intercept.Store(new(func(_ context.Context, verb, _ string) (bucket.Bucket, error) {
+		if slices.Contains(verbs, verb) {
+			return nil, fs.ErrPermission
+		}
+		return s.Bucket, nil
+	}))
+}
+
+// startWithStores starts a cluster with a direct topic, and returns each node's view of the bucket.
+func startWithStores(t *testing.T, tune ...func(*MemberOptions)) (*directCluster, func(*testNode) *faultyStore) {
+	var stores sync.Map
+	c := startDirect(t, append(tune, func(o *MemberOptions) {
+		store, _ := stores.LoadOrStore(o.Self, &faultyStore{Bucket: o.Backup.Bucket})
+		o.Backup.Bucket = store.(*faultyStore)
+	})...)
+	return c, func(n *testNode) *faultyStore { return n.opts.Backup.Bucket.(*faultyStore) }
+}
+
+// awaitProduced repeats a write to partition 0 of "orders" until it succeeds.
+func (c *directCluster) awaitProduced(t *testing.T, n *testNode, value string) {
+	t.Helper()
+	c.eventually("a write", func() error {
+		_, err := produceOn(t, dial(t, n.addr), produceRequest("orders", batchOf(value)))
+		return err
+	})
+}
+
+// readProduced reads the response to a Produce request of version 8, and returns the result of its first partition.
+func readProduced(t *testing.T, conn net.Conn) (offset int64, err error) {
+	t.Helper()
+	require.NoError(t, conn.SetReadDeadline(time.Now().Add(patience)))
+	var size uint32
+	if err := binary.Read(conn, binary.BigEndian, &size); err != nil {
+		return 0, err
+	}
+	frame := make([]byte, size)
+	_, err = io.ReadFull(conn, frame)
+	require.NoError(t, err)
+	response := kmsg.ProduceResponse{Version: 8}
+	require.NoError(t, response.ReadFrom(frame[4:]))
+	p := response.Topics[0].Partitions[0]
+	return p.BaseOffset, kerr.ErrorForCode(p.ErrorCode)
+}
+
+func sendProduce(t *testing.T, conn net.Conn, topic string, body []byte) {
+	t.Helper()
+	sendKafka(t, conn, withVersion(produceRequest(topic, body), 8))
+}
+
+// The store restarts without its volume just before an upload, and gets it back after some requests.
+func TestStoreWithoutItsVolumeAcknowledgesNothing(t *testing.T) {
+	t.Parallel()
+	c, storeOf := startWithStores(t)
+	want := []string{"before"}
+	c.produce(t, c.follower, "before") // the leader now trusts this node
+	for _, requests := range []int{1, 2, 1000} {
+		store, empty := storeOf(c.follower), bucket.Dir{Path: t.TempDir()}
+		var served atomic.Int64
+		store.intercept.Store(new(func(_ context.Context, verb, key string) (bucket.Bucket, error) {
+			isBundle := verb == "put" && strings.HasPrefix(key, "direct/")
+			if (isBundle || served.Load() > 0) && served.Add(1) <= int64(requests) {
+				return empty, nil
+			}
+			return store.Bucket, nil
+		}))
+		_, err := produceOn(t, dial(t, c.follower.addr), produceRequest("orders", batchOf("lost")))
+		require.ErrorIs(t, err, kerr.NotEnoughReplicas, "the volume was away for %d requests", requests)
+		store.intercept.Store(nil)
+		want = append(want, "after")
+		c.awaitProduced(t, c.follower, "after")
+		c.eventually("the probe", func() error { return errorUnless(len(setOf(homes(t, c.led, "shop"))) == 3) })
+	}
+	require.Equal(t, want, c.led.values("orders"))
+}
+
+func setOf(ids []int32) []int32 { return slices.Compact(slices.Sorted(slices.Values(ids))) }
+
+// toTopics returns a request with a small batch for each of n topics, which it creates.
+func (c *directCluster) toTopics(t *testing.T, n int) *kmsg.ProduceRequest {
+	r, names := produceRequest("orders", batchOf("v")), make([]string, n)
+	for i := range names {
+		names[i] = "topic" + strconv.Itoa(i)
+		r.Topics = append(r.Topics, produceRequest(names[i], batchOf("v")).Topics...)
+	}
+	require.NoError(t, c.led.adminClient().CreateTopicsWith(t.Context(), 1, direct, names...))
+	return withVersion(r, 8)
+}
+
+// Each upload needs a file descriptor, and each batch much more memory than its few bytes.
+func TestManyTopicsWaitForHangingBucket(t *testing.T) {
+	t.Parallel()
+	c := startDirect(t, func(o *MemberOptions) {
+		o.test.tune = func(b *broker.Options) { b.Limits.Timeouts.Direct = time.Hour }
+	})
+	const topics = 300
+	request, conn := c.toTopics(t, topics), dial(t, c.led.addr)
+	var inFlight, mostInFlight atomic.Int64
+	released := make(chan struct{})
+	release := sync.OnceFunc(func() { close(released) })
+	defer release()
+	c.bucket.beforePut.Store(new(func() error {
+		mostInFlight.Store(max(mostInFlight.Load(), inFlight.Add(1)))
+		<-released
+		inFlight.Add(-1)
+		return nil
+	}))
+	sendKafka(t, conn, request)
+	harness.AwaitCount(t, "uploads", 1, c.bucket.puts.Load)
+	_, err := produceOn(t, dial(t, c.led.addr), produceRequest("default", batchOf("ordinary")))
+	require.NoError(t, err)
+	limits := c.led.current.broker.Limits
+	require.Greater(t, limits.Direct.Taken(), int64(topics*512))
+
+	// The responses to ordinary batches wait behind it, so they count too.
+	taken := limits.Direct.Taken()
+	sendKafka(t, conn, withVersion(produceRequest("unknown", slices.Repeat([][]byte{batchOf("v")}, 1000)...), 8))
+	c.eventually("the charge", func() error { return errorUnless(limits.Direct.Taken() > taken+1000*512) })
+
+	release()
+	_, err = readProduced(t, conn)
+	require.NoError(t, err)
+	require.Less(t, mostInFlight.Load(), int64(topics))
+	c.eventually("free memory", func() error { return errorUnless(limits.Direct.Taken() == 0) })
+}
+
+// watchedNode lets a test see and refuse the appends of a broker.
+type watchedNode struct {
+	broker.Node
+	before func(*core.Append) error
+}
+
+// AppendShared implements [broker.Node].
+func (n watchedNode) AppendShared(a *core.Append, next gather.Next, done func(*core.Append)) {
+	if a.Err = n.before(a); a.Err != nil {
+		done(a)
+		return
+	}
+	n.Node.AppendShared(a, next, done)
+}
+
+func watchAppends(before func(*core.Append) error) func(*MemberOptions) {
+	return func(o *MemberOptions) {
+		o.test.tune = func(b *broker.Options) { b.Node = watchedNode{b.Node, before} }
+	}
+}
+
+// librdkafka sends a request every few milliseconds, and cannot wait for a commit for each.
+func TestDirectRequestsShareCommits(t *testing.T) {
+	t.Parallel()
+	var appends atomic.Int64
+	c := startDirect(t, watchAppends(func(*core.Append) error { appends.Add(1); return nil }))
+	const requests = 600
+	conn := dial(t, c.follower.addr)
+	var want []string
+	for i := range requests {
+		want = append(want, strconv.Itoa(i))
+		sendProduce(t, conn, "orders", batchOf(want[i]))
+	}
+	for i := range int64(requests) {
+		offset, err := readProduced(t, conn)
+		require.NoError(t, err)
+		require.Equal(t, i, offset)
+	}
+	require.LessOrEqual(t, appends.Load(), 2*c.bucket.puts.Load(), "a bundle needs one commit, or two if it arrives late")
+	require.Equal(t, want[:10], c.led.values("orders")[:10])
+
+	twice := produceRequest("orders", batchOf("a"), batchOf("b"))
+	twice.Topics[0].Partitions[1].Partition = 0
+	second := askKafka[*kmsg.ProduceResponse](t, conn, twice).Topics[0].Partitions[1]
+	require.Equal(t, kerr.InvalidRequest.Code, second.ErrorCode, "one request still has one batch for each partition")
+}
+
+func TestRefusedStubFailsThoseBehindIt(t *testing.T) {
+	t.Parallel()
+	var refuses atomic.Bool
+	c := startDirect(t, watchAppends(func(*core.Append) error {
+		if refuses.Swap(false) {
+			return core.ErrInsufficientISR
+		}
+		return nil
+	}))
+	id := askKafka[*kmsg.InitProducerIDResponse](t, dial(t, c.led.addr), kmsg.NewPtrInitProducerIDRequest()).ProducerID
+	send := func() net.Conn {
+		conn := dial(t, c.follower.addr)
+		for sequence := range int32(batch.MaxInFlight) {
+			sendProduce(t, conn, "orders", producedBy(t, id, sequence))
+		}
+		return conn
+	}
+	refuses.Store(true)
+	conn := send()
+	for range batch.MaxInFlight {
+		_, err := readProduced(t, conn)
+		require.True(t, kerr.IsRetriable(err) || err == io.EOF, "%v", err)
+	}
+	require.Empty(t, c.led.values("orders"))
+	conn = send()
+	for i := range int64(batch.MaxInFlight) {
+		offset, err := readProduced(t, conn)
+		require.NoError(t, err)
+		require.Equal(t, i, offset)
+	}
+}
+
+// Java's producer has five requests in flight, with batches of 16 KiB by default.
+func TestProducerWithSmallBatchesIsNamed(t *testing.T) {
+	t.Parallel()
+	c := startDirect(t)
+	release, conn := c.bucket.holdPuts(t), dial(t, c.follower.addr)
+	for i := range batch.MaxInFlight { // each batch has waited longer in the producer
+		createdAt := time.Now().Add(-time.Duration(i) * time.Minute)
+		sendProduce(t, conn, "orders", batch.Append(nil, []storage.Record{{Value: []byte("v")}}, createdAt.UnixMilli()))
+	}
+	c.follower.awaitBucket("the producer's name", func(b *api.BucketStatus) bool {
+		problem := b.Tier.Direct.SlowProducer
+		return strings.Contains(problem, conn.LocalAddr().String()) && strings.Contains(problem, "batch.size")
+	})
+	release()
+	require.Empty(t, c.led.Status().Bucket.Tier.Direct.SlowProducer)
+}
+
+func TestSlowUploadIsOvertaken(t *testing.T) {
+	t.Parallel()
+	c, storeOf := startWithStores(t)
+	store := storeOf(c.follower)
+	var puts atomic.Int64
+	store.intercept.Store(new(func(ctx context.Context, verb, _ string) (bucket.Bucket, error) {
+		if verb == "put" && puts.Add(1) == 1 {
+			<-ctx.Done()
+		}
+		return store.Bucket, ctx.Err()
+	}))
+	c.produce(t, c.follower, "value")
+	require.Equal(t, []string{"value"}, c.led.values("orders"))
+}
+
+// awaitHomes waits until the partitions of "orders" are on exactly these nodes.
+func (c *directCluster) awaitHomes(t *testing.T, nodes ...*testNode) {
+	t.Helper()
+	var want []int32
+	for _, n := range nodes {
+		want = append(want, int32(n.id))
+	}
+	c.eventually("the homes", func() error {
+		if got := setOf(homes(t, c.follower, "shop")); !slices.Equal(got, setOf(want)) {
+			return fmt.Errorf("the partitions are on the nodes %v, not %v", got, want)
+		}
+		return nil
+	})
+}
+
+func TestPartitionsLeaveNodeThatCannotWrite(t *testing.T) {
+	t.Parallel()
+	c, storeOf := startWithStores(t)
+	storeOf(c.follower).forbid("put")
+	_, err := produceOn(t, dial(t, c.follower.addr), produceRequest("orders", batchOf("refused")))
+	require.ErrorIs(t, err, kerr.NotEnoughReplicas)
+	c.awaitHomes(t, c.followers(c.follower)...)
+	storeOf(c.follower).forbid()
+	c.awaitHomes(t, c.nodes...)
+}
+
+func TestLeaderWithoutBucketHandsOver(t *testing.T) {
+	t.Parallel()
+	for name, verbs := range map[string][]string{"writes": {"put"}, "all requests": {"put", "get", "list"}} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			c, storeOf := startWithStores(t)
+			storeOf(c.led).forbid(verbs...)
+			c.awaitProduced(t, c.follower, "value")
+			c.eventually("another leader", func() error { return errorUnless(c.leader() != c.led) })
+			c.awaitHomes(t, c.followers(c.led)...)
+			c.awaitProduced(t, c.follower, "next")
+		})
+	}
+}
+
+// The node that can still upload may have a copy of the bucket.
+func TestLeaderStaysIfMostNodesHaveLostTheBucket(t *testing.T) {
+	t.Parallel()
+	c, storeOf := startWithStores(t)
+	last := slices.DeleteFunc(c.followers(c.led), func(n *testNode) bool { return n == c.follower })[0]
+	var asked atomic.Int64
+	storeOf(last).intercept.Store(new(func(_ context.Context, verb, _ string) (bucket.Bucket, error) {
+		if verb != "put" {
+			return c.bucket, nil
+		}
+		asked.Add(1)
+		return nil, fs.ErrPermission
+	}))
+	var probes atomic.Int64
+	storeOf(c.led).intercept.Store(new(func(_ context.Context, verb, key string) (bucket.Bucket, error) {
+		if verb != "put" {
+			return c.bucket, nil
+		}
+		if asked.Load() > 0 && strings.HasPrefix(key, "direct/") {
+			probes.Add(1)
+		}
+		return nil, fs.ErrPermission
+	}))
+	_, err := produceOn(t, dial(t, c.led.addr), produceRequest("orders", batchOf("refused")))
+	require.Error(t, err)
+	harness.AwaitCount(t, "the leader's probes after it has asked the others", 2, probes.Load)
+	require.Equal(t, c.led, c.leader())
+}
