@@ -319,7 +319,8 @@ func (s *state) collectBucket(out metricSink) {
 	gauge("zue_direct_copying_folders",
 		"Folders of bundles that are left to copy from a former bucket; only on the leader.",
 		float64(b.Tier.Direct.FoldersToCopy))
-	gauge("zue_direct_damaged", "1 if a bundle was found to be missing; only on the leader.",
+	gauge("zue_direct_damaged",
+		"1 if a bundle was found to be missing or damaged, and its loss is not accepted; only on the leader.",
 		boolValue(b.Tier.Direct.Damage != ""))
 	if !b.NewestBaseBackup.IsZero() {
 		gauge("zue_bucket_newest_base_backup_timestamp_seconds",

@@ -2,6 +2,7 @@
 package s3mock
 
 import (
+	"bytes"
 	"encoding/xml"
 	"io"
 	"net/http"
@@ -12,6 +13,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/zue-log/zue/storage/bucket"
 )
@@ -21,6 +23,8 @@ type Server struct {
 	URL string
 	// Overloaded makes the server respond with 503 SlowDown.
 	Overloaded atomic.Bool
+	// Delay, if set, returns how long a request waits before it is served. The wait ends if the client gives up.
+	Delay atomic.Pointer[func(*http.Request) time.Duration]
 
 	key     string
 	objects bucket.Dir
@@ -47,6 +51,9 @@ func (s *Server) SetEnvironment(t testing.TB) {
 }
 
 func (s *Server) serve(w http.ResponseWriter, r *http.Request) {
+	if !s.delay(r) {
+		return
+	}
 	key := strings.TrimPrefix(r.URL.Path, "/")
 	var err error
 	switch {
@@ -71,6 +78,25 @@ func (s *Server) serve(w http.ResponseWriter, r *http.Request) {
 	}
 	if err != nil {
 		refuse(w, http.StatusInternalServerError, "InternalError")
+	}
+}
+
+// delay waits as s.Delay says, and reports whether the client is still there.
+func (s *Server) delay(r *http.Request) bool {
+	delay := s.Delay.Load()
+	if delay == nil {
+		return true
+	}
+	body, err := io.ReadAll(r.Body) // the server notices a closed connection only after the body
+	if err != nil {
+		return false
+	}
+	r.Body = io.NopCloser(bytes.NewReader(body))
+	select {
+	case <-time.After((*delay)(r)):
+		return true
+	case <-r.Context().Done():
+		return false
 	}
 }
 
