@@ -215,6 +215,10 @@ func (in *instance) describeBucket(st *api.Status) {
 		}
 		st.Warnings = append(st.Warnings, warning)
 	}
+	if err := in.broker.BucketLoss(); err != nil {
+		st.Warnings = append(st.Warnings, fmt.Sprintf("cannot upload the records of direct topics (%v): "+
+			"check the bucket, this node's permission to write to it, and the network", err))
+	}
 	st.Erasure.BackupRetainsFiles = st.Erasure.BackupRetainsFiles || uploads.HoldsRemoved
 	st.Bucket = backupStatus(&o, &uploads)
 	downloads := in.node.Downloads()

@@ -19,7 +19,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/replication/gather"
 	"github.com/zue-log/zue/server/internal/broker"
@@ -280,17 +279,32 @@ func TestRefusedStubFailsThoseBehindIt(t *testing.T) {
 func TestProducerWithSmallBatchesIsNamed(t *testing.T) {
 	t.Parallel()
 	c := startDirect(t)
-	release, conn := c.bucket.holdPuts(t), dial(t, c.follower.addr)
-	for i := range batch.MaxInFlight { // each batch has waited longer in the producer
-		createdAt := time.Now().Add(-time.Duration(i) * time.Minute)
-		sendProduce(t, conn, "orders", batch.Append(nil, []storage.Record{{Value: []byte("v")}}, createdAt.UnixMilli()))
+	// Each batch has waited longer in the producer than the one before.
+	fallBehind := func(n *testNode, valueBytes int) net.Conn {
+		conn, records := dial(t, n.addr), []storage.Record{{Value: make([]byte, valueBytes)}}
+		for round := range 6 {
+			release := c.bucket.holdPuts(t)
+			for i := range batch.MaxInFlight {
+				createdAt := time.Now().Add(-time.Duration(round*batch.MaxInFlight+i) * time.Minute)
+				sendProduce(t, conn, "orders", batch.Append(nil, records, createdAt.UnixMilli()))
+			}
+			c.eventually("a full window", func() error {
+				return errorUnless(n.current.broker.Limits.Direct.Taken() > int64(batch.MaxInFlight*(valueBytes+1500)))
+			})
+			release()
+			for range batch.MaxInFlight {
+				_, err := readProduced(t, conn)
+				require.NoError(t, err)
+			}
+		}
+		return conn
 	}
-	c.follower.awaitBucket("the producer's name", func(b *api.BucketStatus) bool {
-		problem := b.Tier.Direct.SlowProducer
-		return strings.Contains(problem, conn.LocalAddr().String()) && strings.Contains(problem, "batch.size")
-	})
-	release()
-	require.Empty(t, c.led.Status().Bucket.Tier.Direct.SlowProducer)
+	conn := fallBehind(c.follower, 16<<10)
+	problem := c.follower.Status().Bucket.Tier.Direct.SlowProducer
+	require.Contains(t, problem, conn.LocalAddr().String())
+	require.Contains(t, problem, "batch.size")
+	fallBehind(c.led, 10)
+	require.Empty(t, c.led.Status().Bucket.Tier.Direct.SlowProducer, "tiny batches are old only because of retries")
 }
 
 func TestSlowUploadIsOvertaken(t *testing.T) {
@@ -330,8 +344,17 @@ func TestPartitionsLeaveNodeThatCannotWrite(t *testing.T) {
 	_, err := produceOn(t, dial(t, c.follower.addr), produceRequest("orders", batchOf("refused")))
 	require.ErrorIs(t, err, kerr.NotEnoughReplicas)
 	c.awaitHomes(t, c.followers(c.follower)...)
+	require.Contains(t, strings.Join(c.follower.Status().Warnings, "\n"), "cannot upload the records of direct topics")
+
+	// A client that returns before it has the new metadata must not wait for the bucket again.
+	failures := c.follower.Status().Bucket.Tier.Direct.Failures
+	_, err = produceOn(t, dial(t, c.follower.addr), produceRequest("orders", batchOf("refused")))
+	require.ErrorIs(t, err, kerr.NotEnoughReplicas)
+	require.Equal(t, failures, c.follower.Status().Bucket.Tier.Direct.Failures)
+
 	storeOf(c.follower).forbid()
 	c.awaitHomes(t, c.nodes...)
+	require.NotContains(t, strings.Join(c.follower.Status().Warnings, "\n"), "cannot upload")
 }
 
 func TestLeaderWithoutBucketHandsOver(t *testing.T) {
@@ -343,6 +366,7 @@ func TestLeaderWithoutBucketHandsOver(t *testing.T) {
 			storeOf(c.led).forbid(verbs...)
 			c.awaitProduced(t, c.follower, "value")
 			c.eventually("another leader", func() error { return errorUnless(c.leader() != c.led) })
+			require.NotContains(t, homes(t, c.leader(), "shop"), int32(c.led.id), "clients ask right after an election")
 			c.awaitHomes(t, c.followers(c.led)...)
 			c.awaitProduced(t, c.follower, "next")
 		})

@@ -5,6 +5,7 @@ package location
 import (
 	"context"
 	"errors"
+	"fmt"
 	"net"
 	"net/url"
 	"path/filepath"
@@ -64,6 +65,11 @@ func open(ctx context.Context, location string, private bool, dial dialFunc) (bu
 		odd := func(part string) bool { return part == "" || part == "." || part == ".." }
 		if prefix != "" && slices.ContainsFunc(strings.Split(prefix, "/"), odd) {
 			return nil, ErrSyntax
+		}
+		for name := range optionRules[u.Scheme] {
+			if strings.Contains(prefix, "&"+name+"=") {
+				return nil, fmt.Errorf("option %s: the first option must follow a ? instead of an &", name)
+			}
 		}
 		o, err := parseOptions(u)
 		if err != nil {

@@ -110,6 +110,7 @@ func TestInvalidOptions(t *testing.T) {
 		"s3://b?region=a;hidden":                               "the options of s3:// are",
 		"azblob://b?sig=hidden":                                "the options of azblob:// are account, connection-string-file",
 		"s3://b?region=a&region=b":                             "option region: must be given only once",
+		"s3://b/zue&profile=hidden":                            "must follow a ?",
 		"s3://b?profile=":                                      "option profile: must be",
 		"s3://b?profile=none":                                  `the profile "none" is neither in`,
 		"s3://b?endpoint=host":                                 "option endpoint: must be a URL",

@@ -426,7 +426,7 @@ func (c *Cache) finishDownload(failed []*cacheEntry, err error) {
 	}
 	if err != nil && c.ctx.Err() == nil {
 		if c.status.Err == nil {
-			c.opts.Logger.Warn("cannot read tiered records", "bucket", c.opts.Bucket.String(), "err", err)
+			c.opts.Logger.Warn("cannot read records from the bucket", "bucket", c.opts.Bucket.String(), "err", err)
 		}
 		c.status.Failures++
 		c.failedAt = time.Now()

@@ -175,26 +175,38 @@ func (v *Verifier) checkBundles(
 			continue
 		}
 		bad[stub.Bundle] = damage[i]
-		verdict.Problems = append(verdict.Problems, needed[stub.Bundle].describeBundle(stub.Bundle, damage[i]))
 	}
 	for id := range needed {
 		if v.intactBundles[id] > 0 {
 			verdict.InFormer++
 		}
 	}
-	if len(bad) == 0 || verdict.Newest == nil {
-		return nil
+	var hasLoss map[batch.BundleID]bool
+	if len(bad) > 0 && verdict.Newest != nil {
+		hasLoss, err = verdict.Newest.findLostOffsets(ctx, anyBucket, bad, &verdict.Lost)
 	}
-	return verdict.recordIfDamage(verdict.Newest.findLostOffsets(ctx, anyBucket, bad, &verdict.Lost))
+	for _, stub := range unread {
+		// Nothing is lost if the log has only aborted or intact batches there, and an operator could not accept that.
+		lost, examined := hasLoss[stub.Bundle]
+		isHarmless := err == nil && examined && !lost && needed[stub.Bundle] == verdict.Newest
+		if damage := bad[stub.Bundle]; damage != nil && !isHarmless {
+			verdict.Problems = append(verdict.Problems, needed[stub.Bundle].describeBundle(stub.Bundle, damage))
+		}
+	}
+	return verdict.recordIfDamage(err)
 }
 
 // findLostOffsets reads the log again, and adds to loss the offsets that consumers cannot read because of the bad
 // bundles, each of which comes with its error. Remembering all stubs in the first pass would take too much memory.
+//
+// For each bad bundle that the log names, hasLoss says whether a batch that is not aborted is affected. That includes
+// trimmed batches, which a restore to an earlier point may need.
 func (s *Source) findLostOffsets(
 	ctx context.Context, b bucket.Bucket, bad map[batch.BundleID]error, loss *repository.Loss,
-) error {
+) (hasLoss map[batch.BundleID]bool, err error) {
 	metadata, isAborted := s.catalog.Reader(), s.abortedBatches()
-	return s.walk(ctx, func(item inspect.Item) error {
+	hasLoss = map[batch.BundleID]bool{}
+	return hasLoss, s.walk(ctx, func(item inspect.Item) error {
 		e, isEntry := item.(*inspect.EntryItem)
 		if !isEntry {
 			return nil
@@ -210,9 +222,10 @@ func (s *Source) findLostOffsets(
 			if err != nil || bad[stub.Bundle] == nil {
 				continue
 			}
-			usage, err := metadata.Usage(row.Partition) // fails if the topic was deleted
-			end := row.Offset + uint64(row.Count)
-			if err != nil || end <= usage.Start || isAborted(row, body) {
+			if _, examined := hasLoss[stub.Bundle]; !examined {
+				hasLoss[stub.Bundle] = false
+			}
+			if isAborted(row, body) {
 				continue
 			}
 			if errors.Is(bad[stub.Bundle], repository.ErrDamaged) {
@@ -223,6 +236,12 @@ func (s *Source) findLostOffsets(
 				if !errors.Is(err, repository.ErrDamaged) {
 					return err
 				}
+			}
+			hasLoss[stub.Bundle] = true
+			usage, err := metadata.Usage(row.Partition) // fails if the topic was deleted
+			end := row.Offset + uint64(row.Count)
+			if err != nil || end <= usage.Start {
+				continue
 			}
 			topic, _ := metadata.TopicOf(row.Partition)
 			loss.Add(repository.LostRange{

@@ -163,6 +163,10 @@ func (u *Uploader) checkNewBucket(ctx context.Context, findings *bucketFindings)
 			return err
 		}
 	}
+	if configured := u.opts.FormerBuckets; len(configured) > 0 {
+		return fmt.Errorf("--former-bucket %s is not the previous bucket either, so check it first: %w",
+			configured[0], ErrWrongBucket)
+	}
 	return ErrWrongBucket
 }
 

@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 
@@ -42,8 +43,10 @@ func (r *rebuilder) refuseReplaced(ctx context.Context, b bucket.Bucket) (err er
 	switch {
 	case err != nil && r.replacedCluster:
 		r.warn(err.Error())
-	case err != nil:
+	case errors.Is(err, repository.ErrDamaged):
 		return fmt.Errorf("%w; to use this backup in any case, add --replaced-cluster", err)
+	case err != nil:
+		return err
 	case r.result.Replaced != nil && r.replacedCluster:
 		r.warn(r.result.Replaced.String() + "; it still has the users and permissions that were revoked since")
 	case r.result.Replaced != nil:

@@ -7,7 +7,6 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/zue-log/zue/internal/location"
 	"github.com/zue-log/zue/internal/units"
@@ -19,10 +18,6 @@ import (
 
 // maxNamedObjects is how many missing tiered objects get a warning of their own. Further ones are only counted.
 const maxNamedObjects = 3
-
-// listTimeout limits how long a restore from a data directory waits for the listing of the bucket, which it needs only
-// to warn about missing tiered objects.
-const listTimeout = time.Minute
 
 // tieredReport is the part of the --json output that summarizes a log's objects in tiered storage.
 type tieredReport struct {
@@ -106,8 +101,6 @@ func (r *rebuilder) findMissingBundles(ctx context.Context, src *rebuild.Source)
 	if len(src.DirectTopics()) == 0 || r.bucket == "" {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, listTimeout)
-	defer cancel()
 	configured, err := location.Open(ctx, r.bucket, defaultFileMode)
 	if err == nil {
 		all := repository.WithFallbacks(tieredBuckets(ctx, src, []bucket.Bucket{configured})...)
@@ -120,8 +113,6 @@ func (r *rebuilder) findMissingBundles(ctx context.Context, src *rebuild.Source)
 
 // listTieredBuckets lists the tiered objects in each part of the named bucket that the cluster of src uses.
 func listTieredBuckets(ctx context.Context, src *rebuild.Source, name string) ([]repository.TieredSizes, error) {
-	ctx, cancel := context.WithTimeout(ctx, listTimeout)
-	defer cancel()
 	configured, err := location.Open(ctx, name, defaultFileMode)
 	if err != nil {
 		return nil, err

@@ -202,8 +202,8 @@ func (f Folder) Delete(ctx context.Context, b bucket.Bucket) error {
 	return b.Delete(ctx, keys)
 }
 
-// Copy copies the folder's bundles that the second bucket does not have. It skips damaged ones, which no reader could
-// use.
+// Copy copies the folder's bundles that the second bucket does not have. A damaged one is copied as it is, because
+// each of its batches has a checksum of its own, and may be intact.
 func (f Folder) Copy(ctx context.Context, from, to bucket.Bucket, t Transfer) error {
 	objects, err := from.List(ctx, f.String(), "")
 	if err != nil {
@@ -218,12 +218,12 @@ func (f Folder) Copy(ctx context.Context, from, to bucket.Bucket, t Transfer) er
 		sizes[o.Key] = o.Size
 	}
 	objects = slices.DeleteFunc(objects, func(o bucket.Object) bool {
-		return sizes[o.Key] == o.Size || o.Size < trailerBytes || o.Size > batch.MaxBundleSize+trailerBytes
+		return sizes[o.Key] == o.Size || o.Size > batch.MaxBundleSize+trailerBytes
 	})
 	return t.forEach(ctx, len(objects), func(ctx context.Context, i int) error {
-		data, err := Transfer{}.load(ctx, from, objects[i].Key, objects[i].Size-trailerBytes)
+		data, err := Transfer{}.load(ctx, from, objects[i].Key, max(objects[i].Size-trailerBytes, 0))
 		if isDamage(err) {
-			return nil
+			return copyUnverified(ctx, from, to, objects[i].Key)
 		}
 		if err != nil {
 			return err
@@ -232,5 +232,25 @@ func (f Folder) Copy(ctx context.Context, from, to bucket.Bucket, t Transfer) er
 			_, err := w.Write(data)
 			return err
 		})
+	})
+}
+
+// copyUnverified copies an object with its checksum, whether that fits or not. It does nothing if the object is gone.
+func copyUnverified(ctx context.Context, from, to bucket.Bucket, key string) error {
+	body, err := from.Get(ctx, key, 0, batch.MaxBundleSize+trailerBytes)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	defer body.Close() // only read
+	data, err := io.ReadAll(body)
+	if err != nil {
+		return err
+	}
+	return to.Put(ctx, key, int64(len(data)), func(w io.Writer) error {
+		_, err := w.Write(data)
+		return err
 	})
 }

@@ -38,6 +38,12 @@ func TestBundle(t *testing.T) {
 	require.ErrorIs(t, err, ErrDamaged)
 	require.Equal(t, []string{"first"}, bodies)
 
+	// A copy must keep the intact batch.
+	copied := bucket.Dir{Path: t.TempDir()}
+	require.NoError(t, Folder{7, 12}.Copy(ctx, b, copied, Transfer{}))
+	require.NoError(t, CheckBatch(ctx, copied, stubs[0]))
+	require.ErrorIs(t, CheckBatch(ctx, copied, stubs[1]), ErrDamaged)
+
 	folders, err := ListFolders(ctx, b)
 	require.NoError(t, err)
 	require.Equal(t, []Folder{{7, 12}}, folders)

@@ -23,12 +23,21 @@ func TestAcceptLossOfBundle(t *testing.T) {
 		record := &kgo.Record{Topic: "clicks", Value: []byte(value)}
 		require.NoError(t, producer.ProduceSync(t.Context(), record).FirstErr())
 	}
+	// These two lose nothing, so there is nothing to accept: an aborted batch, and the checksum at the end of a bundle.
+	aborting := s.kafka(kgo.TransactionalID("aborting"))
+	require.NoError(t, aborting.BeginTransaction())
+	require.NoError(t, aborting.ProduceSync(t.Context(), &kgo.Record{Topic: "clicks", Value: []byte("aborted")}).FirstErr())
+	require.NoError(t, aborting.EndTransaction(t.Context(), kgo.TryAbort))
 	s.Stop()
 	bundles, err := filepath.Glob(filepath.Join(bucket, "direct/*/*/*"))
 	require.NoError(t, err)
 	for _, path := range bundles {
-		if data, _ := os.ReadFile(path); bytes.Contains(data, []byte("second")) {
+		switch data, _ := os.ReadFile(path); {
+		case bytes.Contains(data, []byte("second")), bytes.Contains(data, []byte("aborted")):
 			require.NoError(t, os.Remove(path))
+		case bytes.Contains(data, []byte("third")):
+			data[len(data)-2] ^= 1
+			require.NoError(t, os.WriteFile(path, data, 0o600))
 		}
 	}
 
@@ -47,7 +56,7 @@ func TestAcceptLossOfBundle(t *testing.T) {
 	s.await(listed+".*missing: --yes", "topic accept-loss", "clicks")
 	require.Equal(t, listed+"gave up 1 record of clicks, which consumers now skip\n",
 		s.client("topic accept-loss", "clicks", "--yes"))
-	require.Contains(t, s.client("topic accept-loss", "clicks"), "found no lost records")
+	require.Contains(t, s.client("topic accept-loss", "clicks"), "found no records of clicks to give up")
 	require.Equal(t, "first\nthird\n", s.client("consume", "clicks"))
 	s.Stop()
 	runServer(t, "verify", s.Dir)

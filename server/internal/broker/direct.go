@@ -183,7 +183,6 @@ func (w *DirectWriter) Append(c *Caller, clientID string, t *Transaction, a *App
 		r.sender.Transactional, r.sender.Transaction = true, *t
 	}
 	backlog := w.window.backlog(a.Batches) // check may replace the timestamps
-	isSmall := bodyBytes(a.Batches) < smallBatchBytes*len(a.Batches)
 	batches := w.check(c, r)
 	w.hasWritten = w.hasWritten || len(batches) > 0
 	err := w.charge(c, r, batches)
@@ -194,7 +193,7 @@ func (w *DirectWriter) Append(c *Caller, clientID string, t *Transaction, a *App
 		b.Body = nil // it points into the request
 	}
 	var topic string
-	if isSmall && backlog > backlogWarning && len(r.valid) > 0 {
+	if backlog > 0 && len(r.valid) > 0 {
 		topic = w.broker.topicName(&r.valid[0].To)
 	}
 	if isFull := w.enqueue(r); isFull && topic != "" {
@@ -306,6 +305,9 @@ func (w *DirectWriter) upload(c *Caller, r *directAppend, batches []bundler.Batc
 	failure := w.failure
 	w.mu.Unlock()
 	err = cmp.Or(failure, err, c.CheckNotDrill(), c.CheckConnected())
+	if err == nil {
+		err = c.checkStillHome()
+	}
 	if err == nil {
 		r.from, err = c.newRequest(appendStubs.Name)
 	}

@@ -3,6 +3,8 @@ package broker
 import (
 	"context"
 	"encoding/binary"
+	"errors"
+	"fmt"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -32,8 +34,8 @@ const (
 )
 
 var (
-	// reportBucket is the internal operation with which a node tells the leader the result of a probe.
-	reportBucket = api.Op[bucketReport, struct{}]{Name: "bucket.report", OnLeader: true}
+	// reportBucket is the internal operation with which a node tells the others the result of a probe.
+	reportBucket = api.Op[bucketReport, struct{}]{Name: "bucket.report", AboutNode: true}
 	// probeBucket is the internal operation with which the leader asks a node for a probe.
 	probeBucket = api.Op[struct{}, struct{}]{Name: "bucket.probe", AboutNode: true}
 )
@@ -43,10 +45,12 @@ type bucketReport struct {
 	Lost bool        `json:"lost"`
 }
 
-// bucketAccess has what a node knows about its own access to the bucket and, on the leader, about that of the others.
+// bucketAccess has what a node knows about its own access to the bucket and about that of the others.
 type bucketAccess struct {
 	troubles atomic.Uint64 // number of admissions of bundles that were slow or have failed
 	lostAt   sync.Map      // the time.Time of the last report of each core.NodeID that has lost the bucket
+	// loss points to the result of this node's last probe, if there has been one.
+	loss atomic.Pointer[error]
 	// outageAt is when the leader last found that no voter could use the bucket, or nil.
 	outageAt atomic.Pointer[time.Time]
 
@@ -106,10 +110,10 @@ func (b *Broker) handleBucketReports() {
 	})
 }
 
-// probe returns nil if this node can upload a bundle now. It succeeds if there is no direct topic.
+// probe returns nil if this node can upload a bundle now. It succeeds if no client would ask the node for that.
 func (b *Broker) probe() error {
 	direct := b.catalog.Objects().DirectTopics()
-	if len(direct.Topics) == 0 {
+	if len(direct.Topics) == 0 || b.Cluster.Observation().Role == core.RoleStandby {
 		return nil
 	}
 	// With a fixed name, each probe replaces the previous one's object.
@@ -121,6 +125,9 @@ func (b *Broker) probe() error {
 	err := b.bucket.call(ctx, func(ctx context.Context) error { return b.Node.UploadBundle(ctx, id, nil) })
 	if b.bundler.Stats().Bundles > before {
 		return nil // the link may only be busy
+	}
+	if errors.Is(err, context.DeadlineExceeded) {
+		return fmt.Errorf("no response within %v", probeTimeout)
 	}
 	return err
 }
@@ -135,20 +142,21 @@ func (b *Broker) countBucketTroubles() uint64 {
 func (b *Broker) watchBucket() {
 	var troubles uint64
 	var handOvers handOverPace
-	var lost bool
 	episode := Episode{Began: "cannot upload to direct topics", Ended: "can upload to direct topics again"}
 	for limit.Sleep(b.Limits.Stopping, probeInterval) == nil {
 		before := troubles
 		troubles = b.countBucketTroubles()
-		if troubles == before && !lost || b.Cluster.Observation().Role == core.RoleStandby {
+		wasLost := b.BucketLoss() != nil
+		if troubles == before && !wasLost {
 			episode.Log(b.Logger, "")
 			continue
 		}
-		err, wasLost := b.probe(), lost
+		err := b.probe()
 		if b.Limits.Stopping.Err() != nil {
 			return
 		}
-		lost = err != nil
+		b.bucket.loss.Store(&err)
+		lost := err != nil
 		if lost || wasLost {
 			b.report(bucketReport{Node: b.Self, Lost: lost})
 		}
@@ -180,12 +188,39 @@ func (p *handOverPace) record(transferred bool) {
 	p.triedAt = time.Now()
 }
 
-// report tells the leader the result of a probe. A report that gets lost is repeated, or no longer needed.
+// report tells the result of a probe to all voters, because each may be the next leader. A report that gets lost is
+// repeated, or no longer needed.
 func (b *Broker) report(r bucketReport) {
-	b.bucket.record(r) // this node may be the leader, or the next one
-	if leader := b.Cluster.Leader(); leader != 0 && leader != b.Self {
-		_ = b.askNode(leader, time.Second, reportBucket.Name, r)
+	b.bucket.record(r)
+	var reports sync.WaitGroup
+	for _, voter := range b.voters(!needsBucket) {
+		if node := core.NodeID(voter.Node); node != b.Self {
+			reports.Go(func() { _ = b.askNode(node, time.Second, reportBucket.Name, r) })
+		}
 	}
+	reports.Wait()
+}
+
+// BucketLoss returns the error of the last probe while this node has lost the bucket, and otherwise nil.
+func (b *Broker) BucketLoss() error {
+	if err := b.bucket.loss.Load(); err != nil {
+		return *err
+	}
+	return nil
+}
+
+// checkStillHome returns an error if this node has lost the bucket, and its partitions have moved. A client that has
+// reconnected before it learned of the move would otherwise wait for another timeout.
+func (c *Caller) checkStillHome() error {
+	b := c.broker
+	err := b.BucketLoss()
+	isFit := func(h Home) bool { return h.Fit && h.Node == uint16(b.Self) }
+	if err == nil || slices.ContainsFunc(c.Homes(), isFit) {
+		return nil
+	}
+	failure := b.bucketError(err)
+	b.noteFailure(failure)
+	return failure
 }
 
 // askNode runs an operation without a result on another node, as the server itself.

@@ -87,7 +87,7 @@ func acceptLoss(c *Caller, in api.LossAcceptance) (result api.LostRecords, err e
 	var loss *repository.Loss
 	err = c.Audited(Ordinary, events, func() (err error) {
 		if _, direct := b.catalog.Objects().DirectTopicOf(number); !direct {
-			return errcode.New(errcode.InvalidRequest, "topic %q is not a direct topic", in.Topic)
+			return errcode.New(errcode.ChangeRefused, "topic %q is not a direct topic", in.Topic)
 		}
 		topic, _ := b.catalog.TopicOf(number) // it has no partitions if it has just been deleted
 		loss, err = b.Node.AcceptLoss(ctx,

@@ -13,8 +13,12 @@ import (
 // batches, that limits it to very few bytes for each round trip to the bucket. This file recognizes such a producer.
 
 const (
-	// smallBatchBytes is the size below which larger batches are a remedy.
+	// A producer with a backlog fills its batches. If they are smaller than minFullBytes, they are only being retried,
+	// and from smallBatchBytes on, larger ones are no remedy.
+	minFullBytes    = 4 << 10
 	smallBatchBytes = 128 << 10
+	// minLateRequests is how many requests in a row must show a backlog, which is more than a producer retries at once.
+	minLateRequests = 4 * batch.MaxInFlight
 	// backlogWarning is by how much the age of a producer's arriving records must have grown before it is reported.
 	backlogWarning = 5 * time.Second
 	// slowProducerLasts is how long the status names a slow producer.
@@ -23,9 +27,10 @@ const (
 
 // producerWindow watches the requests of one connection.
 type producerWindow struct {
-	isUnlimited bool // the connection has had more than batch.MaxInFlight requests waiting
-	hasAge      bool
-	leastAge    time.Duration // of a batch at its arrival; it includes the error of the producer's clock
+	isUnlimited  bool // the connection has had more than batch.MaxInFlight requests waiting
+	hasAge       bool
+	leastAge     time.Duration // of a batch at its arrival; it includes the error of the producer's clock
+	lateRequests int           // number of the last requests that have shown a backlog
 }
 
 // isFull notes how many requests are waiting after one has arrived, and reports whether the producer must now wait.
@@ -34,8 +39,8 @@ func (w *producerWindow) isFull(waiting int) bool {
 	return waiting == batch.MaxInFlight && !w.isUnlimited
 }
 
-// backlog returns how much longer a request's first batch has waited in its producer than the connection's quickest
-// batch did.
+// backlog notes the batches of a request. If the producer has fallen behind with small batches, it returns by how much,
+// and otherwise 0.
 func (w *producerWindow) backlog(batches []Batch) time.Duration {
 	if len(batches) == 0 {
 		return 0
@@ -48,7 +53,15 @@ func (w *producerWindow) backlog(batches []Batch) time.Duration {
 	if !w.hasAge || age < w.leastAge {
 		w.hasAge, w.leastAge = true, age
 	}
-	return age - w.leastAge
+	backlog, size := age-w.leastAge, bodyBytes(batches)/len(batches)
+	w.lateRequests++
+	if backlog < backlogWarning || size < minFullBytes || size >= smallBatchBytes {
+		w.lateRequests = 0
+	}
+	if w.lateRequests < minLateRequests {
+		return 0
+	}
+	return backlog
 }
 
 // slowProducer describes the last producer that has fallen behind because its batches are small.
@@ -72,5 +85,6 @@ func (b *Broker) SlowProducer() string {
 	}
 	return fmt.Sprintf("the producer %q (%s at %s) was %s behind in the direct topic %q, %s ago, because its "+
 		"batches are small: set its batch.size to 1048576, or its records may time out",
-		p.clientID, p.from.User, p.from.Address, units.Duration(p.backlog), p.topic, units.Duration(time.Since(p.seenAt)))
+		p.clientID, p.from.User, p.from.Address, units.Duration(p.backlog.Round(time.Second)), p.topic,
+		units.Duration(time.Since(p.seenAt).Round(time.Second)))
 }

@@ -57,9 +57,12 @@ func (a *app) acceptLoss(ctx context.Context, s cli.Server, request api.LossAcce
 		return err
 	}
 	records := fmt.Sprintf("%s of %s", units.Count(lost.Records, "record"), request.Topic)
+	if !request.ReadAll {
+		fmt.Fprintln(a.Stderr, "this does not include damage that no consumer has run into: add --read-all to find that")
+	}
 	switch {
 	case lost.Records == 0:
-		return a.Print("found no lost records of "+request.Topic+" that have not been given up\n", lost)
+		return a.Print("found no records of "+request.Topic+" to give up\n", lost)
 	case request.DryRun:
 		return a.Print(describeLoss(request.Topic, lost)+"would give up "+records+"\n", lost)
 	case !yes:
@@ -76,7 +79,11 @@ func (a *app) acceptLoss(ctx context.Context, s cli.Server, request api.LossAcce
 		return err
 	}
 	// Print the first result, because the second one is empty if the client has had to repeat the request.
-	return a.Print(describeLoss(request.Topic, lost)+"gave up "+records+", which consumers now skip\n", lost)
+	result := "gave up " + records + ", which consumers now skip\n"
+	if yes { // otherwise the question has listed them
+		result = describeLoss(request.Topic, lost) + result
+	}
+	return a.Print(result, lost)
 }
 
 // describeLoss returns a line for each lost range.
