@@ -130,7 +130,8 @@ func TestStoreWithoutItsVolumeAcknowledgesNothing(t *testing.T) {
 		store, empty := storeOf(c.follower), bucket.Dir{Path: t.TempDir()}
 		var served atomic.Int64
 		store.intercept.Store(new(func(_ context.Context, verb, key string) (bucket.Bucket, error) {
-			isBundle := verb == "put" && strings.HasPrefix(key, "direct/")
+			isProbe := strings.Contains(key, "/00000000") // one may still follow the previous failure
+			isBundle := verb == "put" && strings.HasPrefix(key, "direct/") && !isProbe
 			if (isBundle || served.Load() > 0) && served.Add(1) <= int64(requests) {
 				return empty, nil
 			}
