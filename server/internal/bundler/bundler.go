@@ -7,6 +7,7 @@ package bundler
 import (
 	"bytes"
 	"context"
+	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -17,8 +18,10 @@ import (
 )
 
 const (
-	// Delay is the time after its first batch at which a bundle is due for its upload.
-	Delay = 250 * time.Millisecond
+	// A bundle is due for its upload Delay after its first batch, but no sooner than Period after the topic's previous
+	// one. So Period bounds the cost of a steady stream, and a producer that waits for each response waits less.
+	Delay  = 150 * time.Millisecond
+	Period = 250 * time.Millisecond
 	// FullBytes is the size at which a bundle is due at once, and takes no more batches. Its last batch can take it
 	// beyond this size.
 	FullBytes = 8 << 20
@@ -46,9 +49,10 @@ type Bundler struct {
 	mu   sync.Mutex
 	open map[uint32]*bundle // by topic
 	// A task runs for each of these two lists while it is not empty. Their bundles may have become due in another way.
-	timed   []*bundle // wait for their Delay, oldest first
+	timed   []*bundle // wait for their time, oldest first
 	hurried []*bundle // the first ones are due already, and stay until the end of their hurryInterval
 	due     dueBundles
+	recent  recentlyDue
 	uploads int           // number of attempts in progress
 	hedges  hedgeBudget   // limits second attempts
 	freed   chan struct{} // is closed and replaced when memory is released
@@ -158,7 +162,8 @@ func (b *Bundler) openBundle(topic uint32) *bundle {
 	if open := b.open[topic]; open != nil {
 		return open
 	}
-	open := &bundle{topic: topic, dueAt: b.opts.Scheduler.Now().Add(Delay)}
+	now := b.opts.Scheduler.Now()
+	open := &bundle{topic: topic, dueAt: now.Add(max(Delay, b.recent.at[topic].Add(Period).Sub(now)))}
 	b.open[topic] = open
 	b.timed = append(b.timed, open)
 	if len(b.timed) == 1 {
@@ -167,7 +172,8 @@ func (b *Bundler) openBundle(topic uint32) *bundle {
 	return open
 }
 
-// runTimer makes each bundle due after its Delay, or at once if the server is stopping.
+// runTimer makes each bundle due at its time, or at once if the server is stopping. It takes them in the order of their
+// first batches, which delays none beyond Period.
 func (b *Bundler) runTimer() {
 	for more := true; more; {
 		b.mu.Lock()
@@ -185,7 +191,7 @@ func (b *Bundler) runTimer() {
 	}
 }
 
-// Hurry asks that the bundles of a producer's requests not wait for their Delay, because the producer can send nothing
+// Hurry asks that the bundles of a producer's requests not wait for their time, because the producer can send nothing
 // more until it has a response. It does nothing if one of the uploads has begun, because that response is on its way.
 func (b *Bundler) Hurry(requests []*Request) {
 	b.mu.Lock()
@@ -230,8 +236,27 @@ func (b *Bundler) makeDue(due *bundle) {
 		return
 	}
 	due.isDue = true
+	b.recent.add(due.topic, b.opts.Scheduler.Now())
 	b.due.push(due.members[0].request.memory.owner, due)
 	b.startUploads()
+}
+
+// recentlyDue knows when the last bundle of a topic became due, if that was within the last Period. The zero value is
+// empty.
+type recentlyDue struct {
+	at       map[uint32]time.Time
+	prunedAt time.Time
+}
+
+func (r *recentlyDue) add(topic uint32, now time.Time) {
+	if r.at == nil {
+		r.at = map[uint32]time.Time{}
+	}
+	if now.Sub(r.prunedAt) > Period {
+		maps.DeleteFunc(r.at, func(_ uint32, at time.Time) bool { return now.Sub(at) > Period })
+		r.prunedAt = now
+	}
+	r.at[topic] = now
 }
 
 // dueBundles has the bundles that wait for an upload. Their owners take turns, so that a user who writes to thousands

@@ -119,7 +119,7 @@ func TestFullBundleIsUploadedAtOnce(t *testing.T) {
 		require.Len(t, <-f.uploaded, 2*len(half.Body))
 		require.Equal(t, time.Second, time.Since(began))
 		<-r.Done()
-		require.Equal(t, Delay+time.Second, time.Since(began), "the request must wait for its second bundle")
+		require.Equal(t, Period+time.Second, time.Since(began), "the request must wait for its second bundle")
 	})
 }
 
@@ -180,6 +180,17 @@ func TestUsersTakeTurns(t *testing.T) {
 	})
 }
 
+func TestSteadyStreamGetsOneBundleInEachPeriod(t *testing.T) {
+	inBubble(t, func(t *testing.T, f *fixture) {
+		f.duration = func(int64) time.Duration { return 0 }
+		for range 1000 {
+			f.add(t, oneForEach(3)...)
+			time.Sleep(Period / 25)
+		}
+		require.InDelta(t, 3*40, f.attempts.Load(), 3)
+	})
+}
+
 func TestHurry(t *testing.T) {
 	inBubble(t, func(t *testing.T, f *fixture) {
 		began := time.Now()
@@ -191,7 +202,7 @@ func TestHurry(t *testing.T) {
 		require.NoError(t, await(first))
 		require.Equal(t, time.Second, time.Since(began))
 		require.NoError(t, await(second))
-		require.Equal(t, Delay+time.Second, time.Since(began), "the first response was on its way")
+		require.Equal(t, Period+time.Second, time.Since(began), "the first response was on its way")
 	})
 }
 
