@@ -17,6 +17,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/zue-log/zue/replication/core"
@@ -401,4 +402,19 @@ func TestLeaderStaysIfMostNodesHaveLostTheBucket(t *testing.T) {
 	require.Error(t, err)
 	harness.AwaitCount(t, "the leader's probes after it has asked the others", 2, probes.Load)
 	require.Equal(t, c.led, c.leader())
+}
+
+// The batch after an aborted one must not take its place, because a cursor would then pass the records in between.
+func TestDirectReadKeepsOrderAfterAbortedBatch(t *testing.T) {
+	t.Parallel()
+	c := startDirect(t, func(o *MemberOptions) { o.CleanInterval = time.Hour })
+	producer := kafkaClient(t, c.led.addr, kgo.TransactionalID("t"), kgo.RecordPartitioner(kgo.ManualPartitioner()))
+	for i, value := range []string{"aborted", "first", "second"} {
+		require.NoError(t, producer.BeginTransaction())
+		record := &kgo.Record{Topic: "orders", Partition: int32(i % 2), Value: []byte(value)}
+		require.NoError(t, producer.ProduceSync(t.Context(), record).FirstErr())
+		require.NoError(t, producer.EndTransaction(t.Context(), value != "aborted"))
+	}
+	page := newAPI(t, c.led.addr).page("/v1/topics/orders/records?order=oldest")
+	require.Equal(t, []string{"first", "second"}, page.values())
 }

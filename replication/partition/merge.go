@@ -126,6 +126,10 @@ func (r Reader) copyNext(partition uint32, offset, end uint64) (run Run, err err
 	// A limit of one byte reads exactly one batch.
 	run.Batches, run.NextOffset, lease, err = r.Visible(nil, partition, offset, end, storage.Limit{Bytes: 1})
 	defer lease.Release()
+	// In a direct topic, Visible continues after hidden batches. Other partitions may have batches in between.
+	if len(run.Batches) > 0 && run.Batches[0].Offset > offset && r.isDirect(partition) {
+		return Run{NextOffset: run.Batches[0].Offset}, nil
+	}
 	// A batch with a lease points into a memory-mapped file. One without a lease is already on the heap.
 	if len(run.Batches) > 0 && lease != (storage.Lease{}) {
 		run.Batches[0].Body, err = lease.Append(nil, run.Batches[0].Body)
