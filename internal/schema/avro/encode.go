@@ -140,15 +140,6 @@ func (e *encoder) float(n *node, v *value) error {
 	if err != nil || v.kind == '0' && !isNumber {
 		return fmt.Errorf("%s is out of range for a %s", v, n)
 	}
-	// Few decimal fractions are exact in binary, so it is enough that the given digits can be recovered.
-	recovers := func(decimals int) bool {
-		printed, _ := parseNumber(strconv.FormatFloat(f, 'e', decimals, n.bits()))
-		return printed == exact
-	}
-	if v.kind == '0' && !e.inDefault && !recovers(-1) && !recovers(len(exact.digits)-1) {
-		return fmt.Errorf("a %s cannot hold %s: the nearest value is %s",
-			n, v, strconv.FormatFloat(f, 'g', -1, n.bits()))
-	}
 	if math.IsNaN(f) {
 		f = math.Float64frombits(0x7ff8 << 48) // Java's NaN, which differs from Go's in one bit
 	}

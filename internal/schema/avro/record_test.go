@@ -8,6 +8,8 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/zue-log/zue/internal/schema/format"
 )
 
 func logical(name string) string {
@@ -73,6 +75,23 @@ func TestBlocksWithSizes(t *testing.T) {
 	assert.Equal(t, "[1,2,3]", string(decoded))
 }
 
+func TestFloatsAreRounded(t *testing.T) {
+	for _, c := range [][3]string{
+		{`"float"`, `47.376887`, `47.37689`},
+		{`["null","float"]`, `16777217`, `16777216`},
+		{`"double"`, `3.14159265358979323846`, `3.141592653589793`},
+		{`"double"`, `1e-999`, `0`},
+	} {
+		s, err := Parse(format.Source{Text: c[0]})
+		require.NoError(t, err)
+		payload, err := s.Encode(nil, []byte(c[1]), "")
+		require.NoError(t, err)
+		decoded, _, err := s.Decode(payload, 100)
+		require.NoError(t, err)
+		assert.JSONEq(t, c[2], string(decoded))
+	}
+}
+
 func TestEncodeErrors(t *testing.T) {
 	for _, c := range [][3]string{
 		{record("R", array(intMap)), `{"a":[{},{"k":"1"}]}`, `field a[1]["k"]: expected int, but found "1"`},
@@ -84,8 +103,6 @@ func TestEncodeErrors(t *testing.T) {
 		{`"int"`, `2147483648`, "32-bit"},
 		{`"long"`, `1.5`, "64-bit"},
 		{`"long"`, `1e999999999`, "64-bit"},
-		{`"float"`, `16777217`, "cannot hold"},
-		{`"double"`, `1e-999`, "cannot hold"},
 		{`"double"`, `1e-99999999999`, "out of range"},
 		{`"float"`, `1e39`, "out of range"},
 		{`"string"`, `"\ud800"`, "invalid JSON"},

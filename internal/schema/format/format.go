@@ -2,7 +2,8 @@
 // apply to all languages. docs/internals/schemas.md has the design.
 //
 // Schemas and records are hostile input. An implementation never reads a file or uses the network, and it limits its
-// work by counting steps instead of time, so that all nodes reach the same result.
+// work by counting steps instead of time, so that all nodes reach the same result. The exception is the time limit
+// for some patterns of JSON Schema, which applies only to encoding.
 package format
 
 // Limits of schemas and records.

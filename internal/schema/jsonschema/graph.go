@@ -178,6 +178,7 @@ type builder struct {
 	queue        []*node // instead of recursion, because chains of references can be long
 	patterns     map[string]*pattern
 	instructions budget
+	backtracking budget // for the lengths of the patterns that Go cannot evaluate
 	err          error
 }
 
@@ -187,6 +188,7 @@ func buildGraph(compiled *lib.Schema, d *documents) (*node, error) {
 		nodes:        map[*lib.Schema]*node{},
 		patterns:     map[string]*pattern{},
 		instructions: budget{10_000 + min(d.size.bytes, 100_000)},
+		backtracking: budget{maxBacktrackingTotal},
 	}
 	root := b.node(compiled)
 	for i := 0; i < len(b.queue); i++ {
@@ -383,6 +385,9 @@ func (b *builder) pattern(expression lib.Regexp) *pattern {
 	if b.patterns[p.text] == nil {
 		b.patterns[p.text] = p
 		b.err = cmp.Or(b.err, p.compile(&b.instructions))
+		if p.compiled == nil {
+			p.backtracking = compileBacktracking(p.text, &b.backtracking)
+		}
 	}
 	*p = *b.patterns[p.text]
 	return p

@@ -46,7 +46,13 @@ func TestExpensiveValidation(t *testing.T) {
 		{chain(45, `{allOf:[NEXT,NEXT]}`, `{}`), `1`, "too many steps"},
 		{`{items:{$ref:"#"},contains:{$ref:"#"}}`, strings.Repeat("[", 60) + strings.Repeat("]", 60), "too many steps"},
 		{`{pattern:"(a?){1000}b"}`, `"` + strings.Repeat("a", 100_000) + `"`, "too many steps"},
-		{`{pattern:"` + strings.Repeat("a{1000}", 100) + `"}`, `"a"`, "too large"},
+		{`{pattern:"` + strings.Repeat("a{1000}", 1000) + `"}`, `"a"`, "too large"},
+		{`{pattern:"(?!x)` + strings.Repeat("(", 1000) + strings.Repeat(")*", 1000) + `"}`, `"a"`, "too large"},
+		{`{pattern:"(?!x)a++"}`, `"a"`, "not an expression of ECMAScript"},
+		// A match that is given up must not count as a mismatch, and many quick matches share one limit.
+		{`{not:{pattern:"^(?!x)(a|aa)+\\1b"}}`, `"` + strings.Repeat("a", 200) + `"`, "too much time or memory"},
+		{`{items:{not:{pattern:"(?!x)(a*)\\1c"}}}`,
+			"[" + strings.Repeat(`"`+strings.Repeat("a", 1000)+`",`, 5000) + "1]", "too much time or memory"},
 	} {
 		_, err := parse(t, c[0]).Encode(nil, []byte(c[1]), "")
 		assert.ErrorContains(t, err, c[2])

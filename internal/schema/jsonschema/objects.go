@@ -52,7 +52,7 @@ func (c *comparison) checkRequired(reader *node, known facts, declared map[strin
 }
 
 func (c *comparison) matches(p *pattern, name string) bool {
-	return c.spend(p.steps(name)) && p.MatchString(name)
+	return c.spend(p.steps(name)) && p.compiled != nil && p.MatchString(name)
 }
 
 // propertySchemas returns the subschemas that certainly apply to a property. If assumed is not nil, the name is known

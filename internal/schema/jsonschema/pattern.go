@@ -8,24 +8,35 @@ import (
 	"strconv"
 	"strings"
 	"unicode/utf16"
+
+	"github.com/dlclark/regexp2/v2"
 )
 
 // pattern is a regular expression of a schema. Schemas are written for the engines of JavaScript and Java, so Go cannot
 // evaluate all of them.
 type pattern struct {
 	text     string
-	compiled *regexp.Regexp // nil if the pattern cannot be evaluated
-	size     int            // roughly the number of instructions
-	prefix   string         // with which all matching strings begin
+	compiled *regexp.Regexp // nil if Go cannot evaluate the pattern
+	// backtracking evaluates the pattern if compiled is nil. It is nil too if nothing can evaluate the pattern.
+	backtracking *regexp2.Regexp
+	size         int    // roughly the number of instructions
+	prefix       string // with which all matching strings begin
 }
 
 // String implements the library's Regexp.
 func (p *pattern) String() string { return p.text }
 
 // MatchString implements the library's Regexp. A pattern that cannot be evaluated matches nothing, so callers must
-// check for that case first.
+// check for that case first. If p.backtracking is set, it may panic with a [backtrackingError].
 func (p *pattern) MatchString(text string) bool {
-	return p.compiled != nil && p.compiled.MatchString(text)
+	if p.backtracking == nil {
+		return p.compiled != nil && p.compiled.MatchString(text)
+	}
+	matches, err := p.backtracking.MatchString(text)
+	if err != nil {
+		panic(backtrackingError{p.text})
+	}
+	return matches
 }
 
 // steps returns the cost of MatchString in the worst case.

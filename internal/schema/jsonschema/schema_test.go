@@ -160,7 +160,7 @@ func TestRecords(t *testing.T) {
 		`{id:1,tags:[1,1.0]}`:       "#/tags: items at 0 and 1",
 		`{id:1,tags:[b]}`:           "#/tags/0: value must be one of",
 		`{id:1,next:{id:a}}`:        "#/next/id: got string, want integer",
-		`{id:1,code:b}`:             "#/code: cannot be validated",
+		`{id:1,code:b}`:             "#/code: 'not' failed",
 		`{id:1,name:e}`:             "#/name: 'e' does not match",
 	} {
 		_, err := s.Encode(nil, []byte(expand(record)), "")
@@ -186,6 +186,13 @@ func TestPatterns(t *testing.T) {
 		{`^[^][]$`, "a", "["},
 		{`^\ud83d\ude00$`, "😀", "a"},
 		{`^[\uD83D\uDE00-\uD83D\uDE4F]$`, "😁", "a"},
+		{`^(?!root$)[a-z]+$`, "guest", "root"},
+		{`^(?!root$)[a-z]+$`, "rooted", "guest\n"},
+		{`^(?=.*[\@\#])[\w-.@]+$`, "a-b@c", "abc"},
+		{`^(?!\d)\p{L}+$`, "Größe", "p{L}"},
+		{`^(?!x)\\p\_$`, `\p_`, "p_"},
+		{`(?<!-)\b(?<digit>\d)\k<digit>$`, "77", "-77"},
+		{`^(?!x)\ud83d\ude00$`, "😀", "a"},
 		{`^\\u0041$`, `\u0041`, "A"},
 	} {
 		t.Run(c.pattern, func(t *testing.T) {

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	lib "github.com/santhosh-tekuri/jsonschema/v6"
 	"github.com/santhosh-tekuri/jsonschema/v6/kind"
@@ -27,7 +28,16 @@ func (b *budget) spend(steps int) bool {
 
 func (b *budget) exhausted() bool { return b.left < 0 }
 
-func validate(root *node, value any) error {
+func validate(root *node, value any) (err error) {
+	defer func() {
+		switch cause := recover().(type) {
+		case nil:
+		case backtrackingError:
+			err = cause
+		default:
+			panic(cause)
+		}
+	}()
 	e := estimate{budget: budget{maxValidationSteps}}
 	e.visit(root, value, 0)
 	if e.err != nil {
@@ -45,8 +55,9 @@ type estimate struct {
 	path []string
 	// tracking says that unevaluatedProperties or unevaluatedItems applies to the current value, for which the library
 	// copies the value's keys in each subschema.
-	tracking bool
-	err      error
+	tracking    bool
+	backtracked time.Duration // the time of the matches that could not be estimated
+	err         error
 }
 
 func (e *estimate) refuse(reason string) {
@@ -164,8 +175,17 @@ func (e *estimate) object(n *node, object map[string]any) {
 
 // pattern charges for one match, and reports whether it may take place.
 func (e *estimate) pattern(p *pattern, text string) bool {
-	if p.compiled == nil {
-		e.refuse(fmt.Sprintf("the pattern %.200q is too large or has unsupported syntax such as lookahead", p.text))
+	switch {
+	case p.compiled != nil:
+	case p.backtracking == nil:
+		e.refuse(fmt.Sprintf("the pattern %.200q is too large, or is not an expression of ECMAScript", p.text))
+	case !e.exhausted():
+		began := time.Now()
+		p.MatchString(text) // only to learn how long the library will need
+		e.backtracked += time.Since(began)
+		if e.backtracked > maxBacktrackingTime {
+			panic(backtrackingError{p.text})
+		}
 	}
 	return e.spend(p.steps(text))
 }

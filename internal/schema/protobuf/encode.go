@@ -256,6 +256,11 @@ func (c *jsonCheck) scalar(
 	switch {
 	case message == nil:
 	case isFreeForm(message) && token.Kind() == '0':
+		// Nothing in such JSON says that its numbers are doubles, and a long integer is probably an id.
+		n, err := strconv.ParseInt(token.String(), 10, 64)
+		if err == nil && strconv.FormatFloat(float64(n), 'f', -1, 64) != token.String() && n != 0 {
+			return fmt.Errorf("%d has more precision than a double: write it as a string", n)
+		}
 		return c.number(token.String(), protoreflect.DoubleKind)
 	case message.FullName() == "google.protobuf.FieldMask":
 		c.cost += valueCost * strings.Count(token.String(), ",")
@@ -271,8 +276,8 @@ func (c *jsonCheck) scalar(
 	return c.number(token.String(), field.Kind())
 }
 
-// number refuses a string that only begins with a number, such as "1,000", and digits that a floating-point type
-// cannot hold. For example, a float holds 0.1 to all of the given digits, but not 16777217.
+// number refuses a string that only begins with a number, such as "1,000", and a number that is too large for a
+// floating-point type.
 func (c *jsonCheck) number(text string, kind protoreflect.Kind) error {
 	if text == "NaN" || text == "Infinity" || text == "-Infinity" {
 		return nil
@@ -284,20 +289,10 @@ func (c *jsonCheck) number(text string, kind protoreflect.Kind) error {
 	if kind == protoreflect.FloatKind {
 		bits = 32
 	}
-	value, err := strconv.ParseFloat(text, bits)
-	if err != nil {
+	if _, err := strconv.ParseFloat(text, bits); err != nil {
 		return fmt.Errorf("%.40q is not a valid %s", text, kind)
 	}
-	if kind != protoreflect.FloatKind && kind != protoreflect.DoubleKind {
-		return nil
-	}
-	given := significantDigits(text)
-	for _, precision := range []int{-1, len(given) - 1} {
-		if given == significantDigits(strconv.FormatFloat(value, 'e', precision, bits)) {
-			return nil
-		}
-	}
-	return fmt.Errorf("%.40s has more precision than a %s: the nearest value is %s", text, kind, floatText(value, bits))
+	return nil
 }
 
 // isSlowFloat reports whether a number, such as 5e-324, may need the slow path of [strconv.ParseFloat] with hundreds of
@@ -307,9 +302,4 @@ func isSlowFloat(number string) bool {
 	exponent, _ := strconv.Atoi(suffix)
 	size := max(exponent, -exponent)
 	return size > 280 || len(mantissa) > 19 && size > 100 || len(mantissa) > 100
-}
-
-func significantDigits(number string) string {
-	mantissa, _, _ := strings.Cut(strings.ToLower(number), "e")
-	return strings.Trim(strings.Replace(mantissa, ".", "", 1), "-0")
 }

@@ -58,6 +58,20 @@ func TestRoundTrip(t *testing.T) {
 	requireRoundTrip(t, mustParse(t, proto3+"message A { int32 a_b = 1; int32 aB = 2; }"), `{"a_b":0,"aB":2}`)
 }
 
+func TestFloatsAreRounded(t *testing.T) {
+	s := mustParse(t, recordSchema)
+	for typed, nearest := range map[string]string{
+		`{"f":47.376887}`: `{"f":47.37689}`, `{"wrapped":"16777217"}`: `{"wrapped":16777216}`,
+		`{"free":{"a":3.14159265358979323846}}`: `{"free":{"a":3.141592653589793}}`,
+	} {
+		got, err := s.Encode(nil, []byte(typed), "")
+		require.NoError(t, err)
+		want, err := s.Encode(nil, []byte(nearest), "")
+		require.NoError(t, err)
+		assert.Equal(t, want, got, typed)
+	}
+}
+
 func TestEncodeRefuses(t *testing.T) {
 	s := mustParse(t, recordSchema)
 	for _, test := range [][2]string{
@@ -73,11 +87,10 @@ func TestEncodeRefuses(t *testing.T) {
 		{`{"id":"1,000"}`, "R.id: "},
 		{`{"id":1e999999999}`, "R.id: "},
 		{`{"id":1e-999999999}`, "R.id: "},
-		{`{"f":16777217}`, "R.f: 16777217 has more precision"},
-		{`{"f":1e-60}`, "R.f: 1e-60 has more precision"},
-		{`{"wrapped":"16777217"}`, "R.wrapped: 16777217 has more precision"},
-		{`{"lists":{"m":{"1":16777217}}}`, "more precision"},
-		{`{"any":{"f":16777217,"@type":"x/p.R"}}`, "R.any.f: "},
+		{`{"f":1e39}`, `R.f: "1e39" is not a valid float`},
+		{`{"wrapped":"1,5"}`, `R.wrapped: "1,5" is not a valid float`},
+		{`{"lists":{"m":{"1":1e39}}}`, "not a valid float"},
+		{`{"any":{"f":1e39,"@type":"x/p.R"}}`, "R.any.f: "},
 		{`{"free":{"a":[9007199254740993]}}`, "R.free.a[0]: "},
 		{`{"at":"2020-01-02T03:04:05.1234567891Z"}`, "R.at: "},
 		{`{"user_name":"\ud800"}`, "R.user_name: invalid JSON"},
