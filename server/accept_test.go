@@ -15,7 +15,7 @@ import (
 
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
-	"github.com/zue-log/zue/replication/conf"
+	"github.com/zue-log/zue/server/conf"
 	"github.com/zue-log/zue/server/internal/conn"
 	"github.com/zue-log/zue/server/internal/limit"
 	"github.com/zue-log/zue/storage"

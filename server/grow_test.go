@@ -16,8 +16,8 @@ import (
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
-	"github.com/zue-log/zue/replication/conf"
 	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/server/conf"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/tests/harness"
 )

@@ -293,6 +293,7 @@ var routeRows = []matrixRow{
 	row("GET /v1/cluster", anyUser, ""),
 	wholeStatus("GET /v1/cluster", ""),
 	row("GET /v1/cluster/clients", "role zue-monitor", "").or("describe $cluster"),
+	row("GET /v1/value", anyUser, "?name=retention.ms&text=7d"),
 	row("GET /v1/openapi.json", anyUser, ""),
 	row("GET /status", anyUser, ""),
 	wholeStatus("GET /status", ""),

@@ -14,9 +14,9 @@ import (
 
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/replication/catalog"
-	"github.com/zue-log/zue/replication/conf"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/replication/rebuild"
+	"github.com/zue-log/zue/server/conf"
 	"github.com/zue-log/zue/server/internal/auth"
 	"github.com/zue-log/zue/server/internal/cluster"
 	"github.com/zue-log/zue/server/internal/web"

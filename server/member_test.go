@@ -17,7 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/zue-log/zue/net/wire"
-	"github.com/zue-log/zue/replication/conf"
+	"github.com/zue-log/zue/server/conf"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 	"github.com/zue-log/zue/storage/vfs"

@@ -11,8 +11,8 @@ import (
 
 	"github.com/zue-log/zue/replication"
 	"github.com/zue-log/zue/replication/catalog"
-	"github.com/zue-log/zue/replication/conf"
 	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/server/conf"
 	"github.com/zue-log/zue/server/internal/auth"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/cluster"
@@ -42,7 +42,10 @@ type OIDCOptions = oidc.Options
 
 // ReadSecrets returns the secrets in a file: its lines that are not empty, without white space at their ends. It fails
 // if there are none.
-func ReadSecrets(path string) ([]string, error) { return auth.ReadSecrets(path) }
+func ReadSecrets(path string) ([]string, error) {
+	all, _, err := auth.ReadSecrets(path)
+	return all, err
+}
 
 // Listener accepts the connections of a [Member]: a [net.Listener] with SetDeadline, such as a [net.TCPListener]. A
 // member that stops accepts the connections that still wait in the listener's queue, if the listener is also a

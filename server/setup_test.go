@@ -9,7 +9,7 @@ import (
 
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/net/wire"
-	"github.com/zue-log/zue/replication/conf"
+	"github.com/zue-log/zue/server/conf"
 	"github.com/zue-log/zue/tests/harness"
 )
 

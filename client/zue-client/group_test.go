@@ -235,7 +235,7 @@ func TestGroupReset(t *testing.T) {
 		{"", "lost --to latest", `topic "lost" does not exist`, exitFailed},
 		{"", "--to-group none", `group "none" does not exist`, exitFailed},
 		{"", "orders --to-group other", "there is no offset for these partitions", exitFailed},
-		{"", "--to soon", `--to "soon": must be earliest, latest, an offset`, exitUsage},
+		{"", "--to soon", `--to "soon": is not earliest, latest or an offset`, exitUsage},
 		{"", "--to 1 --shift 1", "needs exactly one of", exitUsage},
 		{"", "orders", "needs exactly one of", exitUsage},
 	} {

@@ -62,17 +62,17 @@ func numbers(n int) string {
 func TestProduceAppendsEveryLine(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
-		input  string
-		want   []string
-		stdout string
+		input          string
+		want           []string
+		stdout, stderr string
 	}{
-		{"", nil, "stored 0 records in default\n"},
-		{"one\n", []string{"one"}, "stored 1 record in default/0, at offset 0\n"},
-		{"\n\r\n\xff\x00\nlast", []string{"", "\r", "\xff\x00", "last"},
-			"stored 4 records in default/0, at offsets 0 to 3\n"},
+		{"", nil, "stored 0 records in default\n", ""},
+		{"one\n", []string{"one"}, "stored 1 record in default/0, at offset 0\n", ""},
+		{"\n\r\n\xff\x00\r\n \na\rb\n\ufefflast", []string{"\xff\x00", " ", "a\rb", "\ufefflast"},
+			"stored 4 records in default/0, at offsets 0 to 3\n", "zue-client: skipped 2 empty lines\n"},
 	} {
 		s := wiretest.Start(t, wiretest.Options{ReplyChunk: 5})
-		require.Equal(t, ok(c.stdout), produceLines(t, s, iotest.OneByteReader(strings.NewReader(c.input))))
+		require.Equal(t, result{exitOK, c.stdout, c.stderr}, produceLines(t, s, iotest.OneByteReader(strings.NewReader(c.input))))
 		require.Equal(t, c.want, values(s))
 		require.Equal(t, ok(strings.Repeat("-1", len(c.want))), at(t, s, "consume", "default -f %K"))
 		require.NotContains(t, at(t, s, "consume", "default -f %V").stdout, "-1", "an empty line is no tombstone")
@@ -182,6 +182,7 @@ func TestJSONRoundTrip(t *testing.T) {
 	require.Equal(t, exitFailed, got.code)
 	require.Contains(t, got.stdout, `"stored_lines":3,"unknown_lines":0`)
 	require.Equal(t, "zue-client: line 1 names partition 1, which topic \"default\" does not have; such records go to another partition\n"+
+		"zue-client: skipped 1 empty line\n"+
 		"zue-client: line 5: missing: \"value\"; for a tombstone, write \"value\":null\n"+
 		"stored: lines 1 to 3 in default/0, at offsets 0 to 2\nnot stored: line 4 and later\n", got.stderr)
 }

@@ -11,7 +11,7 @@ import (
 func TestTopicSettings(t *testing.T) {
 	t.Parallel()
 	s := wiretest.Start(t, wiretest.Options{})
-	require.Equal(t, ok("created topic orders\n"), at(t, s, "topic create", "orders retention.ms=1000"))
+	require.Equal(t, ok("created topic orders: retention.ms=1s\n"), at(t, s, "topic create", "orders retention.ms=1000"))
 	require.Equal(t, ok("changed topic orders: cleanup.policy=compact,delete retention.ms=\n"),
 		at(t, s, "topic alter", "orders cleanup.policy=compact,delete retention.ms="))
 	require.Equal(t, ok(`partition  start  end  bytes

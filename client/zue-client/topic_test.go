@@ -89,7 +89,7 @@ func TestWrongUsageOfTopicCommands(t *testing.T) {
 		"topic create a --partitions x": "--partitions x: must be a whole number",
 		"topic delete --stdin":          "missing: --yes",
 		"topic alter a":                 "missing: <setting>=<value> or --partitions",
-		"topic alter a retention.ms=7y": "retention.ms=7y: must be a duration, such as 10s, 2h or 7d",
+		"topic alter a retention.ms=7y": "retention.ms=7y: months and years have no fixed length",
 		"topic create a x=1 x=2":        "x: is given twice",
 		"topic delete a x=1":            "x: delete takes no settings",
 		"topic describe":                "missing: <name>",

@@ -14,6 +14,8 @@ import (
 	"github.com/Azure/azure-sdk-for-go/sdk/azcore"
 	"github.com/Azure/azure-sdk-for-go/sdk/azidentity"
 	"github.com/Azure/azure-sdk-for-go/sdk/storage/azblob/container"
+
+	"github.com/zue-log/zue/internal/usertext"
 )
 
 // The environment variables that name an Azure storage account, in order of precedence.
@@ -86,7 +88,7 @@ func (a *azureAccount) useIdentity(account string) error {
 
 // readFile reads the Azure connection string from a.file, and switches the client to it.
 func (a *azureAccount) readFile() error {
-	data, err := os.ReadFile(a.file)
+	data, err := usertext.ReadFile(a.file)
 	if err != nil { // not wrapped, because callers take fs.ErrNotExist for a missing object
 		return fmt.Errorf("read the file with the connection string: %v", err)
 	}

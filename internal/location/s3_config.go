@@ -15,6 +15,8 @@ import (
 	"github.com/aws/aws-sdk-go-v2/service/sts"
 	"github.com/aws/smithy-go/logging"
 	"github.com/aws/smithy-go/middleware"
+
+	"github.com/zue-log/zue/internal/usertext"
 )
 
 const defaultRegion = "us-east-1"
@@ -55,7 +57,7 @@ func loadAWSConfig(ctx context.Context, o options, client aws.HTTPClient) (aws.C
 		config.WithRegion(cmp.Or(o["region"], profile.Region, defaultRegion)))
 	settings = append(settings, endpointsOf(ctx, &profile)...)
 	if profile.CustomCABundle != "" {
-		certificates, err := os.ReadFile(profile.CustomCABundle)
+		certificates, err := usertext.ReadFile(profile.CustomCABundle)
 		if err != nil {
 			return aws.Config{}, fmt.Errorf("ca_bundle: %v", err)
 		}

@@ -4,8 +4,9 @@ import (
 	"context"
 	"fmt"
 	"io"
-	"os"
 	"strings"
+
+	"github.com/zue-log/zue/internal/usertext"
 )
 
 // Interruptible wraps r so that Read fails with the context's error when ctx ends, even while it is blocked on a
@@ -46,7 +47,7 @@ func (i *interruptible) Read(p []byte) (int, error) {
 // FirstLine reads a password or a key from a file. It returns the first non-empty line, trimmed of the characters in
 // cutset.
 func FirstLine(path, cutset string) (string, error) {
-	b, err := os.ReadFile(FromCaller(path))
+	b, err := usertext.ReadFile(FromCaller(path))
 	if err != nil {
 		return "", fmt.Errorf("read the password or key: %w", err)
 	}

@@ -43,6 +43,7 @@ func Execute(
 	ctx context.Context, root *cobra.Command, args []string, stdout, stderr io.Writer,
 ) (*cobra.Command, error) {
 	root.SilenceErrors, root.SilenceUsage = true, true
+	UseGrammar(root)
 	root.SetArgs(args)
 	root.SetOut(stdout)
 	root.SetErr(stderr)

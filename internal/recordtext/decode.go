@@ -9,11 +9,12 @@ import (
 	"reflect"
 	"regexp"
 	"strconv"
-	"time"
 	"unicode/utf8"
 
 	"github.com/go-json-experiment/json"
 	"github.com/go-json-experiment/json/jsontext"
+
+	"github.com/zue-log/zue/internal/units"
 )
 
 // Decode strictly decodes text, which must be exactly one JSON object, into object. It rejects what encoding/json would
@@ -68,7 +69,7 @@ func describe(text []byte, err error) error {
 		return nil
 	}
 	if !utf8.Valid(text) {
-		return errors.New(`is not UTF-8: write such bytes as "key_base64" or "value_base64"`)
+		return errors.New(`is not UTF-8: save it as UTF-8, or write binary data as "key_base64" or "value_base64"`)
 	}
 	if syntax, ok := errors.AsType[*jsontext.SyntacticError](err); ok {
 		if errors.Is(err, jsontext.ErrDuplicateName) {
@@ -173,11 +174,10 @@ func parseTimestamp(raw jsontext.Value, nowMillis int64) (int64, error) {
 		}
 		return int64(ms), nil
 	}
-	var t time.Time
+	t, err := units.ParseInstant(string(bytesOf(raw)), nil)
 	switch {
-	case json.Unmarshal(raw, &t) != nil:
-		return 0, fmt.Errorf(
-			`"timestamp":%.50s: must be a time such as "2026-01-05T10:00:00Z", or milliseconds since 1970`, raw)
+	case err != nil:
+		return 0, fmt.Errorf(`"timestamp":%.50s: %w`, raw, err)
 	case subMillisecond.Match(bytesOf(raw)):
 		return 0, fmt.Errorf(`"timestamp":%.50s: a record stores only milliseconds, so write at most three decimals`,
 			raw)

@@ -1,13 +1,10 @@
-// Package units parses and formats durations, times, sizes and counts, so that all of Zue's programs use the same
-// style. Its errors name the valid forms, as in "must be a size, such as 500".
+// Package units has the one grammar for each of integers, sizes, durations and times, which all of Zue's programs use
+// for what people type, and which docs/reference/values.md describes. It also formats such values. Its errors are meant
+// to follow the value, as in "must be a size, such as 500".
 package units
 
 import (
-	"errors"
 	"fmt"
-	"math"
-	"regexp"
-	"strconv"
 	"time"
 
 	"github.com/dustin/go-humanize"
@@ -15,42 +12,6 @@ import (
 )
 
 const day = 24 * time.Hour
-
-var (
-	errDuration = errors.New("must be a duration, such as 10s, 2h or 7d")
-	errTime     = errors.New(
-		"must be a time, such as 2026-01-05T10:00:00Z or 2026-01-05, or a duration before now, such as 2h or 7d")
-	errSize = errors.New("must be a size, such as 500, 64KiB or 10GB")
-
-	// weeksAndDays splits a duration such as "1w2d3h30m" into the weeks "1", the days "2" and the rest "3h30m".
-	weeksAndDays = regexp.MustCompile(`^(?:([\d.]+)w)?(?:([\d.]+)d)?([\d.].*)?$`)
-)
-
-// ParseDuration is like time.ParseDuration without a sign, and with the units w and d.
-func ParseDuration(text string) (time.Duration, error) {
-	parts := weeksAndDays.FindStringSubmatch(text)
-	if parts == nil || text == "" {
-		return 0, errDuration
-	}
-	var sum time.Duration
-	// The parts are the weeks, the days and the rest, as in "1w", "2d" and "3h30m". time.ParseDuration knows neither
-	// weeks nor days, so their numbers are parsed as hours, and then multiplied.
-	for i, factor := range []time.Duration{7 * 24, 24, 1} {
-		part := parts[i+1]
-		if part == "" {
-			continue
-		}
-		if factor > 1 {
-			part += "h"
-		}
-		d, err := time.ParseDuration(part)
-		if err != nil || d > (math.MaxInt64-sum)/factor {
-			return 0, errDuration
-		}
-		sum += d * factor
-	}
-	return sum, nil
-}
 
 // Duration returns text such as "7d", "1h30m" or "250ms", which ParseDuration reads. It omits fractions of a
 // millisecond.
@@ -70,46 +31,22 @@ func Duration(d time.Duration) (text string) {
 	return text
 }
 
-// ParseTime parses a time, or a duration before now. A time without a zone is local.
-func ParseTime(text string) (time.Time, error) {
-	layouts := []string{time.RFC3339, "2006-01-02T15:04:05", "2006-01-02T15:04", time.DateTime, time.DateOnly}
-	for _, layout := range layouts {
-		if t, err := time.ParseInLocation(layout, text, time.Local); err == nil {
-			return t, nil
-		}
-	}
-	ago, err := ParseDuration(text)
-	if err != nil {
-		return time.Time{}, errTime
-	}
-	return time.Now().Add(-ago), nil
-}
-
-// ParseSize parses a number of bytes, which may have a unit.
-func ParseSize(text string) (int, error) {
-	n, err := humanize.ParseBytes(text)
-	if err != nil || n > math.MaxInt {
-		return 0, errSize
-	}
-	return int(n), nil
-}
-
 // Integer is the type of a size or a count.
 type Integer interface {
-	~int | ~int16 | ~int32 | ~int64 | ~uint32 | ~uint64
+	~int | ~int16 | ~int32 | ~int64 | ~uint8 | ~uint16 | ~uint32 | ~uint64
 }
 
 // Size returns a rounded size, such as "1.5 GiB".
 func Size[N Integer](bytes N) string { return humanize.IBytes(uint64(max(bytes, 0))) }
 
 // ExactSize returns a size such as "10GiB" or "1000", which ParseSize reads.
-func ExactSize(bytes int) string {
+func ExactSize[N Integer](bytes N) string {
 	for i, name := range []string{"TiB", "GiB", "MiB", "KiB"} {
-		if unit := 1 << (40 - 10*i); bytes > 0 && bytes%unit == 0 {
-			return fmt.Sprint(bytes/unit, name)
+		if unit := uint64(1) << (40 - 10*i); bytes > 0 && uint64(bytes)%unit == 0 {
+			return fmt.Sprint(uint64(bytes)/unit, name)
 		}
 	}
-	return strconv.Itoa(bytes)
+	return fmt.Sprint(bytes)
 }
 
 // Count returns text such as "1 node" or "3 nodes".

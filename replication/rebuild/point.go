@@ -34,6 +34,8 @@ func (p *Point) isEndOfLog() bool { return *p == Point{} }
 
 // Ending describes where a point-in-time recovery (Options.Until) has actually cut the log.
 type Ending struct {
+	// UncutEndOffset is the global offset at which the log ended before the cut.
+	UncutEndOffset uint64
 	// ClockTime is set in a recovery to a time (Point.Time). Leaders regularly record their clock in the log, and this
 	// is the recorded time at the cut. It is zero if record timestamps determined the cut instead.
 	ClockTime time.Time
@@ -55,6 +57,7 @@ func (s *Source) cutAtTarget(ctx context.Context) error {
 		// The caller finds the damage in s.Damage.
 		return nil
 	}
+	s.UncutEndOffset = s.End.Offset
 	undoesDeletion := s.opts.Until.DeletionOf != ""
 	find := s.findTargetIndex
 	if undoesDeletion {

@@ -10,26 +10,24 @@ import (
 	"strings"
 
 	"github.com/zue-log/zue/internal/program"
-	"github.com/zue-log/zue/replication/conf"
-	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/internal/usertext"
 	"github.com/zue-log/zue/server"
+	"github.com/zue-log/zue/server/conf"
 )
 
 // readCluster reads the cluster.conf at path, and parses id as this node's id. The error has a line for each mistake.
 func (c *config) readCluster(path, id string) error {
 	m := &c.member
 	var errs []error
-	text, err := os.ReadFile(program.FromCaller(path))
+	text, err := usertext.ReadFile(program.FromCaller(path))
 	if err != nil {
 		errs = append(errs, fmt.Errorf("read cluster.conf: %w", err))
 	} else if m.Conf, err = conf.Parse(path, text); err != nil {
 		errs = append(errs, err)
 	}
-	n, idErr := strconv.ParseUint(id, 10, 16)
-	if idErr != nil || n < 1 || n > core.MaxNodeID {
-		errs = append(errs, fmt.Errorf("node id %q: must be a number from 1 to %d", id, core.MaxNodeID))
+	if m.Self, err = conf.ParseNodeID(id); err != nil {
+		errs = append(errs, fmt.Errorf("node id %q: %w", id, err))
 	}
-	m.Self = core.NodeID(n)
 	c.confSource = path
 	return errors.Join(errs...)
 }

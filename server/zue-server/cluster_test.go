@@ -16,8 +16,8 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
 
-	"github.com/zue-log/zue/replication/conf"
 	"github.com/zue-log/zue/server"
+	"github.com/zue-log/zue/server/conf"
 	"github.com/zue-log/zue/tests/harness"
 )
 
@@ -94,15 +94,14 @@ node id "0": must be a number from 1 to 65534`},
 }
 
 func TestFlagsOutOfRange(t *testing.T) {
-	args := []string{"9001", filepath.Join(t.TempDir(), "data"), "--segment-size=1KiB", "--index-interval=12", "--segment-age=1ns", "--retention-age=-1s",
-		"--max-connections=-1", "--max-memory=1MiB", "--scrub-interval=-1s"}
+	args := []string{"9001", filepath.Join(t.TempDir(), "data"), "--segment-size=1KiB", "--index-interval=12", "--segment-age=1ns", "--retention-age=1ns",
+		"--max-connections=-1", "--max-memory=1MiB"}
 	require.Equal(t, `zue-server: --segment-size 1KiB: must be between 16KiB and 1GiB
 --index-interval 12: must be between 64 and 1048576
---retention-age -1s: must be at least 1ms, or 0 for never
+--retention-age 1ns: must be at least 1ms, or 0 for never
 --segment-age 1ns: must be at least 1ms
 --max-connections -1: must be at least 1
---max-memory 1MiB: must be between 64MiB and 1024GiB
---scrub-interval -1s: must not be negative`, refused(t, exitUsage, args...))
+--max-memory 1MiB: must be between 64MiB and 1TiB`, refused(t, exitUsage, args...))
 }
 
 func TestHostNamesThatCannotMatch(t *testing.T) {

@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"crypto/tls"
 	"errors"
 	"fmt"
 	"io"
@@ -12,11 +11,9 @@ import (
 	"os"
 	"regexp"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
-	"github.com/dustin/go-humanize"
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
@@ -24,6 +21,7 @@ import (
 	"github.com/zue-log/zue/internal/pki"
 	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/internal/units"
+	"github.com/zue-log/zue/internal/usertext"
 	"github.com/zue-log/zue/replication"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/server"
@@ -70,43 +68,6 @@ type addressFlags struct {
 type warning struct {
 	message string
 	attrs   []any // names and values, as in slog
-}
-
-// size is the value of a flag in bytes: "1048576", "1MiB", "1MB".
-type size int64
-
-// String returns s in the largest binary unit that expresses it exactly.
-func (s size) String() string {
-	for i, unit := range []string{"GiB", "MiB", "KiB"} {
-		if n := size(1) << (30 - 10*i); s > 0 && s%n == 0 {
-			return strconv.FormatInt(int64(s/n), 10) + unit
-		}
-	}
-	return strconv.FormatInt(int64(s), 10)
-}
-
-func (*size) Type() string { return "size" }
-
-func (s *size) Set(text string) error {
-	n, err := humanize.ParseBytes(text)
-	if err != nil || n > math.MaxInt64 {
-		return errors.New("invalid size")
-	}
-	*s = size(n)
-	return nil
-}
-
-// longDuration is the value of a flag that may have days and weeks: "7d".
-type longDuration time.Duration
-
-func (d longDuration) String() string { return units.Duration(time.Duration(d)) }
-
-func (*longDuration) Type() string { return "duration" }
-
-func (d *longDuration) Set(text string) error {
-	parsed, err := units.ParseDuration(text)
-	*d = longDuration(parsed)
-	return err
 }
 
 const allowAnonymousUsage = "serve clients from public addresses although the cluster has no users"
@@ -166,7 +127,7 @@ func (c *config) flags(f *pflag.FlagSet) {
 			"(default required with --tls-cert)")
 	c.oidcFlags(f)
 	c.member.Storage.SegmentBytes = storage.DefaultSegmentBytes
-	f.Var((*size)(&c.member.Storage.SegmentBytes), "segment-size", "size of a segment file, 16KiB to 1GiB")
+	f.Var(program.SizeFlag(&c.member.Storage.SegmentBytes), "segment-size", "size of a segment file, 16KiB to 1GiB")
 	f.DurationVar(&c.member.Deadlines.SegmentAge, "segment-age", server.DefaultDeadline,
 		"default of segment.ms: deleted records are erased from disk within this time")
 	f.DurationVar(&c.member.Deadlines.MaxCompactionLag, "max-compaction-lag", server.DefaultDeadline,
@@ -174,7 +135,7 @@ func (c *config) flags(f *pflag.FlagSet) {
 	f.DurationVar(&c.member.Deadlines.Min, "min-deadline", server.DefaultMinDeadline,
 		"treat a topic's segment.ms and max.compaction.lag.ms as at least this long; "+
 			"a shorter --segment-age or --max-compaction-lag lowers this minimum")
-	f.Var((*size)(&c.member.RetentionBytes), "retention-size",
+	f.Var(program.SizeFlag(&c.member.RetentionBytes), "retention-size",
 		"default of retention.bytes: remove the oldest records of a partition as long as this much remains "+
 			"(default never)")
 	f.DurationVar(&c.member.RetentionAge, "retention-age", 0,
@@ -194,16 +155,11 @@ func (c *config) flags(f *pflag.FlagSet) {
 		"s3://name/prefix, azblob://container/prefix or file:///directory; none: end the backup")
 	f.StringSliceVar(&c.formerBuckets, "former-bucket", nil,
 		"copy the tiered records that are missing from --bucket from these `locations`")
-	c.member.Backup = replication.Backup{
-		Interval:        replication.DefaultBackupInterval,
-		BackupRetention: replication.DefaultBackupKeep,
-	}
-	f.Var((*longDuration)(&c.member.Backup.Interval), "bucket-interval",
+	f.DurationVar(&c.member.Backup.Interval, "bucket-interval", replication.DefaultBackupInterval,
 		"upload each acknowledged record to the bucket within this time")
-	f.Var((*longDuration)(&c.member.Backup.BackupRetention), "bucket-keep",
+	f.DurationVar(&c.member.Backup.BackupRetention, "bucket-keep", replication.DefaultBackupKeep,
 		"how far back in time a restore from the bucket can go")
-	c.member.Backup.ScrubInterval = replication.DefaultBackupScrubInterval
-	f.Var((*longDuration)(&c.member.Backup.ScrubInterval), "bucket-scrub-interval",
+	f.DurationVar(&c.member.Backup.ScrubInterval, "bucket-scrub-interval", replication.DefaultBackupScrubInterval,
 		"read the whole bucket this often, to find damage; 0: never")
 	f.StringVar(&c.compression, "compression", "none",
 		"`codec` for records that clients send one by one: none, gzip, snappy, lz4, zstd")
@@ -214,15 +170,15 @@ func (c *config) flags(f *pflag.FlagSet) {
 			"fewer with less than 512MiB of --max-memory, or a low ulimit -n)")
 	f.IntVar(&c.member.Server.MaxPartitions, "max-partitions", server.DefaultMaxPartitions,
 		"maximum `number` of partitions of all topics together")
-	f.Var((*size)(&c.member.Server.MaxMemory), "max-memory",
+	f.Var(program.SizeFlag(&c.member.Server.MaxMemory), "max-memory",
 		"memory budget, which determines the limits for requests, groups and replication (default 512MiB, "+
 			"or 3/4 of the cgroup's limit if that is less)")
 	c.member.Server.ScrubRate = server.DefaultScrubRate
 	c.member.CatchUpRate = replication.DefaultCatchUpRate
 	f.DurationVar(&c.member.Server.ScrubInterval, "scrub-interval", server.DefaultScrubInterval,
 		"check the whole log for damage this often; 0: never")
-	f.Var((*size)(&c.member.Server.ScrubRate), "scrub-rate", "bytes per second that the check for damage reads")
-	f.Var((*size)(&c.member.CatchUpRate), "catch-up-rate",
+	f.Var(program.RateFlag(&c.member.Server.ScrubRate), "scrub-rate", "bytes per second that the check for damage reads")
+	f.Var(program.RateFlag(&c.member.CatchUpRate), "catch-up-rate",
 		"bytes per second sent to lagging followers while clients are appending")
 	f.StringVar(&c.logFormat, "log-format", "text", "`format` of log lines: text, json")
 	f.StringVar(&c.logLevel, "log-level", "info", "lowest `level` of log lines: debug, info, warn, error")
@@ -243,7 +199,7 @@ func applyEnvironment(f *pflag.FlagSet, args []string) (settings map[string]stri
 	var errs []error
 	settings = map[string]string{}
 	f.VisitAll(func(flag *pflag.Flag) {
-		settings[flag.Name] = formatFlag(flag.Name, flag.Value.String())
+		settings[flag.Name] = program.FormatFlag(flag.Name, flag.Value.String())
 		name := envVariable(flag.Name)
 		text := os.Getenv(name)
 		replaced := slices.Contains(argumentFlags[:len(args)], flag.Name)
@@ -256,7 +212,7 @@ func applyEnvironment(f *pflag.FlagSet, args []string) (settings map[string]stri
 		}
 		settings[flag.Name] = name + "=" + text
 		if err := flag.Value.Set(text); err != nil {
-			errs = append(errs, fmt.Errorf("%s: %s", settings[flag.Name], describeInvalid(flag, err)))
+			errs = append(errs, fmt.Errorf("%s: %w", settings[flag.Name], err))
 		}
 	})
 	return settings, errors.Join(errs...)
@@ -283,40 +239,24 @@ func unknownVariables(f *pflag.FlagSet) (warnings []warning) {
 	return warnings
 }
 
-// formatFlag returns text such as "--sync bad", for error messages.
-func formatFlag(flag, value string) string {
-	if value == "" {
-		value = `""`
-	}
-	return "--" + flag + " " + value
-}
-
-// describeInvalid explains to the user why a flag's value cannot be parsed. err, which comes from the flag's Set
-// method, is not shown, because it names functions of packages strconv and time.
-func describeInvalid(flag *pflag.Flag, err error) string {
-	switch {
-	case errors.Is(err, strconv.ErrRange):
-		return "is out of range"
-	case flag.Value.Type() == "size":
-		return "must be a size, such as 64MiB"
-	case flag.Value.Type() == "duration":
-		return "must be a duration, such as 24h"
-	case flag.Value.Type() == "bool":
-		return "must be true or false"
-	}
-	return "must be a whole number"
-}
-
 // flagError rewords an error of the flag parser: an invalid value becomes a valueError, and anything else a usage
 // error.
 func flagError(_ *cobra.Command, err error) error {
-	var value *pflag.InvalidValueError
-	if !errors.As(err, &value) {
+	if !errors.As(err, new(*pflag.InvalidValueError)) {
 		return program.Usagef("%w", err)
 	}
-	flag := value.GetFlag()
-	return valueError{fmt.Errorf("%s: %s", formatFlag(flag.Name, value.GetValue()),
-		describeInvalid(flag, value.Unwrap()))}
+	return valueError{program.FlagError(err)}
+}
+
+// parseSync parses the value of --sync.
+func parseSync(text string) (storage.SyncPolicy, error) {
+	if interval, ok := strings.CutPrefix(text, "interval="); ok {
+		if d, err := units.ParseDuration(interval); err == nil && d > 0 {
+			return storage.SyncInterval(d), nil
+		}
+		return storage.SyncPolicy{}, errors.New(mustBeSync)
+	}
+	return storage.ParseSyncPolicy(text)
 }
 
 // checker is a function that records an error about a flag unless its argument ok is true. Collecting the errors lets
@@ -335,7 +275,7 @@ func (c *config) read(args []string, flags *pflag.FlagSet, stderr io.Writer) err
 	}
 	errs = append(errs, c.readArguments(args, settings["peers"]), c.readSetup(check))
 	c.readAddresses(check, flags)
-	c.member.Storage.Sync, err = storage.ParseSyncPolicy(c.sync)
+	c.member.Storage.Sync, err = parseSync(c.sync)
 	check(err == nil, "sync", mustBeSync)
 	c.member.Storage.Compression, err = batch.ParseCodec(c.compression)
 	check(err == nil, "compression", "must be none, gzip, snappy, lz4 or zstd")
@@ -388,11 +328,11 @@ func (c *config) readArguments(args []string, peers string) error {
 		c.portText, c.port = "", defaultPort
 	}
 	if len(args) > 0 || c.portText != "" {
-		port, err := strconv.ParseUint(c.portText, 10, 16)
+		port, err := units.ParseBetween[uint16](c.portText, 0, math.MaxUint16)
 		if err != nil {
-			errs = append(errs, fmt.Errorf("port %q: must be a number from 0 to 65535", c.portText))
+			errs = append(errs, fmt.Errorf("port %q: %w", c.portText, err))
 		}
-		c.port = uint16(port)
+		c.port = port
 	}
 	if len(args) > 1 {
 		c.member.Dir = args[1]
@@ -447,11 +387,8 @@ func (c *config) externalAddress() (host string, port uint16, err error) {
 	if err != nil {
 		host, text = c.listen, c.externalListen
 	}
-	n, err := strconv.ParseUint(text, 10, 16)
-	if err == nil && n == 0 {
-		err = strconv.ErrRange
-	}
-	return host, uint16(n), err
+	port, err = units.ParseBetween[uint16](text, 1, math.MaxUint16)
+	return host, port, err
 }
 
 // readTLS validates the TLS flags, and completes c.member.TLS from them.
@@ -570,7 +507,7 @@ var originPattern = regexp.MustCompile(`^https?://([a-z0-9._-]+|\[[0-9a-f:]+\])(
 
 // isNodeCertificate reports whether files have a certificate with which a server can connect to other nodes.
 func isNodeCertificate(certFile, keyFile string) bool {
-	pair, err := tls.LoadX509KeyPair(program.FromCaller(certFile), program.FromCaller(keyFile))
+	pair, err := usertext.LoadKeyPair(program.FromCaller(certFile), program.FromCaller(keyFile))
 	return err == nil && pki.IsNode(pair.Leaf)
 }
 
@@ -579,7 +516,8 @@ func isNodeCertificate(certFile, keyFile string) bool {
 func (c *config) readNumbers(check checker) {
 	within := func(n, least, most int64) bool { return n == 0 || least <= n && n <= most }
 	check(within(c.member.Storage.SegmentBytes, storage.MinSegmentBytes, storage.MaxSegmentBytes),
-		"segment-size", "must be between %v and %v", size(storage.MinSegmentBytes), size(storage.MaxSegmentBytes))
+		"segment-size", "must be between %v and %v",
+		units.ExactSize(storage.MinSegmentBytes), units.ExactSize(storage.MaxSegmentBytes))
 	check(within(int64(c.member.Storage.IndexInterval), storage.MinIndexInterval, storage.MaxIndexInterval),
 		"index-interval", "must be between %d and %d", storage.MinIndexInterval, storage.MaxIndexInterval)
 	const age = "must be at least 1ms, or 0 for never"
@@ -599,8 +537,7 @@ func (c *config) readNumbers(check checker) {
 	check(c.member.Server.DefaultPartitions >= 1 && c.member.Server.DefaultPartitions <= server.MaxTopicPartitions,
 		"default-partitions", "must be between 1 and %d", server.MaxTopicPartitions)
 	check(within(c.member.Server.MaxMemory, server.MinMaxMemory, maxMaxMemory), "max-memory",
-		"must be between %v and %v", size(server.MinMaxMemory), size(maxMaxMemory))
-	check(c.member.Server.ScrubInterval >= 0, "scrub-interval", "must not be negative")
+		"must be between %v and %v", units.ExactSize(server.MinMaxMemory), units.ExactSize(maxMaxMemory))
 
 	if c.member.Server.MaxMemory == 0 {
 		c.member.Server.MaxMemory = defaultMemory(os.DirFS("/"))

@@ -8,10 +8,11 @@ import (
 	"testing"
 	"time"
 
-	"github.com/spf13/pflag"
+	"github.com/spf13/cobra"
 	"github.com/stretchr/testify/require"
 
 	"github.com/zue-log/zue/internal/pki"
+	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/replication"
 	"github.com/zue-log/zue/server"
 	"github.com/zue-log/zue/storage/bucket"
@@ -28,8 +29,10 @@ func configured(t *testing.T, line string) (c config, err error) {
 				words = append(words, word)
 			}
 		}
-		flags := pflag.NewFlagSet("", pflag.ContinueOnError)
+		cmd := new(cobra.Command)
+		flags := cmd.Flags()
 		c.flags(flags)
+		program.UseGrammar(cmd)
 		require.NoError(t, flags.Parse(words))
 		err = c.read(flags.Args(), flags, io.Discard)
 	})

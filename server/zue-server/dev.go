@@ -129,12 +129,12 @@ func (d *dev) read(stderr io.Writer) error {
 		errs = append(errs, fmt.Errorf("--advertise %s: must be a host that clients can reach, without a port", host))
 	}
 	var err error
-	if d.policy, err = storage.ParseSyncPolicy(d.sync); err != nil {
-		errs = append(errs, fmt.Errorf("%s: %s", formatFlag("sync", d.sync), mustBeSync))
+	if d.policy, err = parseSync(d.sync); err != nil {
+		errs = append(errs, fmt.Errorf("%s: %s", program.FormatFlag("sync", d.sync), mustBeSync))
 	}
 	var level slog.Level
 	if level.UnmarshalText([]byte(d.logLevel)) != nil {
-		errs = append(errs, fmt.Errorf("%s: %s", formatFlag("log-level", d.logLevel), mustBeLevel))
+		errs = append(errs, fmt.Errorf("%s: %s", program.FormatFlag("log-level", d.logLevel), mustBeLevel))
 	}
 	d.logger = newLogger("text", level, stderr)
 	return errors.Join(errs...)

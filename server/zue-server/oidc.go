@@ -5,11 +5,11 @@ import (
 	"crypto/x509"
 	"fmt"
 	"net/http"
-	"os"
 
 	"github.com/spf13/pflag"
 
 	"github.com/zue-log/zue/internal/program"
+	"github.com/zue-log/zue/internal/usertext"
 )
 
 // oidcFlags declares the flags for single sign-on.
@@ -31,7 +31,7 @@ func (c *config) oidcFlags(f *pflag.FlagSet) {
 func (c *config) readOIDC() error {
 	o := &c.member.Server.OIDC
 	if c.oidcCAFile != "" {
-		b, err := os.ReadFile(program.FromCaller(c.oidcCAFile))
+		b, err := usertext.ReadFile(program.FromCaller(c.oidcCAFile))
 		if err != nil {
 			return fmt.Errorf("--oidc-ca: %w", err)
 		}

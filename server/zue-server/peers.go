@@ -10,9 +10,9 @@ import (
 	"strings"
 
 	"github.com/zue-log/zue/internal/units"
-	"github.com/zue-log/zue/replication/conf"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/server"
+	"github.com/zue-log/zue/server/conf"
 )
 
 // readPeers builds the cluster configuration from --peers, and determines this node's id from --node-id or the host

@@ -64,6 +64,9 @@ func (r *rebuilder) planRestore(ctx context.Context, source string, point rebuil
 	if plan, err = rebuild.PlanFor(ctx, contents, base, point); err != nil {
 		return nil, nil, explainRepository(err)
 	}
+	if err := checkOffset(point, plan.End.Offset); err != nil {
+		return nil, nil, err
+	}
 	r.sourceBytes = plan.Size()
 	if isContinuous(plan) { // the same bucket also holds the cluster's tiered records
 		r.bucket = repository.ConfiguredLocation(b.String(), plan.BaseBackup.Cluster)

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strconv"
 	"syscall"
 	"time"
 
@@ -62,7 +61,8 @@ an earlier point, so that nothing that was revoked becomes valid again. After an
 			return r.restore(ctx, dirs[0], dirs[1], point, core.NodeID(node))
 		})
 	cmd.Flags().StringVar(&until, "until", "",
-		"restore only the records before this `point`: a global offset, or a time such as 2027-01-15T07:30:00Z")
+		"restore only the records before this `point`: a global offset, a time such as 2027-01-15T07:30:00Z, "+
+			"or 2h for two hours ago")
 	cmd.Flags().StringVar(&topic, "before-deletion-of", "",
 		"restore the log as it was just before this `topic` was last deleted")
 	cmd.Flags().Uint16Var(&node, "node-id", 0,
@@ -85,15 +85,38 @@ func parsePoint(until, topic string) (rebuild.Point, error) {
 	case topic != "":
 		return rebuild.Point{}, errors.New("--until and --before-deletion-of exclude each other: leave one out")
 	}
-	if offset, err := strconv.ParseUint(until, 10, 64); err == nil && offset > 0 {
+	if offset, err := units.ParseInteger[uint64](until); err == nil && offset > 0 {
 		return rebuild.Point{BeforeGlobalOffset: offset}, nil
+	} else if err == nil {
+		return rebuild.Point{}, fmt.Errorf("--until %q: must be a global offset above 0, or a time", until)
 	}
-	at, err := time.Parse(time.RFC3339, until)
-	if err != nil || at.UnixMilli() <= 0 {
-		return rebuild.Point{}, fmt.Errorf(
-			"--until %q: must be a global offset above 0, or a time such as 2027-01-15T07:30:00Z", until)
+	at, err := units.ParseTime(until, time.Local)
+	switch {
+	case err != nil:
+		return rebuild.Point{}, fmt.Errorf("--until %q: is not a global offset, and %w", until, err)
+	case at.UnixMilli() <= 0:
+		return rebuild.Point{}, fmt.Errorf("--until %q: must be after 1970", until)
+	case at.After(time.Now()):
+		return rebuild.Point{}, fmt.Errorf("--until %q: is in the future, because it is now %s; %s",
+			until, time.Now().In(at.Location()).Format(time.RFC3339), omitUntil)
 	}
 	return rebuild.Point{Time: at}, nil
+}
+
+const omitUntil = "to restore everything, leave out --until"
+
+// checkOffset refuses an offset in --until that is beyond the end of the log. It is a typing error or a time, and a
+// restore of everything would include the mistake that the operator wants to undo.
+func checkOffset(point rebuild.Point, endOffset uint64) error {
+	if point.BeforeGlobalOffset <= endOffset {
+		return nil
+	}
+	advice := omitUntil
+	if at, err := units.ParseInstant(fmt.Sprint(point.BeforeGlobalOffset), time.UTC); err == nil {
+		advice = "if this is a time in milliseconds, write --until " + at.Format(millisecondLayout)
+	}
+	return fmt.Errorf("--until %d: nothing was restored, because the log ends earlier, before global offset %d; %s",
+		point.BeforeGlobalOffset, endOffset, advice)
 }
 
 // restore implements "zue-server restore": it builds the data directory dir from the backup at source, up to the given
@@ -149,6 +172,9 @@ func (r *rebuilder) restoreFiles(
 	defer src.Close()
 	if len(src.Damage) > 0 {
 		return nil, core.Identity{}, fmt.Errorf("the backup is damaged: %w; use another backup", src.Damage[0])
+	}
+	if err := checkOffset(point, src.UncutEndOffset); err != nil {
+		return nil, core.Identity{}, err
 	}
 	r.listTiered(ctx, src)
 	r.findMissingBundles(ctx, src)
@@ -229,7 +255,8 @@ func (r *rebuilder) reportTime(src *rebuild.Source, until time.Time) {
 	r.result.Until = report
 	if !hasServerTime {
 		fmt.Fprintln(r.out, "Not exact: the servers had not written the time into the log yet. "+
-			"The end was chosen by the timestamps that clients gave their records.")
+			"The end at "+until.Format(millisecondLayout)+
+			" was chosen by the timestamps that clients gave their records.")
 	} else {
 		report.ClockTime = &src.ClockTime
 	}
@@ -239,8 +266,8 @@ func (r *rebuilder) reportTime(src *rebuild.Source, until time.Time) {
 			"Exact: of the records in the backup, the log has all that were appended until %s, and no later one.\n",
 			until.Format(millisecondLayout))
 	case hasServerTime:
-		fmt.Fprintf(r.out, "Not exact: the log ends at %s, %v before the time that you gave.\n",
-			src.ClockTime.Format(millisecondLayout), until.Sub(src.ClockTime))
+		fmt.Fprintf(r.out, "Not exact: the log ends at %s, %s before %s.\n", src.ClockTime.Format(millisecondLayout),
+			units.Duration(until.Sub(src.ClockTime)), until.Format(millisecondLayout))
 	}
 	if hasUndecided {
 		report.Undecided = &[2]uint64{undecided.First, undecided.End - 1}

@@ -2,15 +2,14 @@ package main
 
 import (
 	"cmp"
-	"errors"
 	"fmt"
-	"os"
-	"strconv"
 	"strings"
 
 	"github.com/zue-log/zue/internal/program"
-	"github.com/zue-log/zue/replication/conf"
+	"github.com/zue-log/zue/internal/units"
+	"github.com/zue-log/zue/internal/usertext"
 	"github.com/zue-log/zue/server"
+	"github.com/zue-log/zue/server/conf"
 )
 
 // setupFlags holds the flags for the first user and the topics that the server creates at startup.
@@ -34,7 +33,7 @@ func (c *config) readSetup(check checker) (err error) {
 	if c.topicsFile == "" {
 		return nil
 	}
-	text, err := os.ReadFile(program.FromCaller(c.topicsFile))
+	text, err := usertext.ReadFile(program.FromCaller(c.topicsFile))
 	check(err == nil, "topics-file", "%v", err)
 	setup.Topics, err = parseTopics(c.topicsFile, text)
 	return err
@@ -43,7 +42,7 @@ func (c *config) readSetup(check checker) (err error) {
 // defaultAdmin is the default of --admin-user.
 const defaultAdmin = "admin"
 
-// parseTopics parses a file with a topic on each line, such as "orders partitions=4 retention.ms=86400000".
+// parseTopics parses a file with a topic on each line, such as "orders partitions=4 retention.ms=1d".
 func parseTopics(path string, text []byte) (topics []server.Topic, err error) {
 	f := conf.File{Path: path}
 	for words := range f.Lines(text) {
@@ -60,19 +59,31 @@ func parseTopics(path string, text []byte) (topics []server.Topic, err error) {
 // parseTopic parses one line of the topics file: the topic's name, followed by name=value settings.
 func parseTopic(words []string) (t server.Topic, err error) {
 	t = server.Topic{Name: words[0], Settings: map[string]string{}}
+	var settings []string
 	for _, word := range words[1:] {
-		name, value, ok := strings.Cut(word, "=")
+		if strings.Contains(word, "=") || len(settings) == 0 {
+			settings = append(settings, word)
+		} else {
+			settings[len(settings)-1] += " " + word // as in retention.ms=2 weeks
+		}
+	}
+	for _, setting := range settings {
+		name, value, ok := strings.Cut(setting, "=")
 		if _, twice := t.Settings[name]; !ok || twice {
 			return t, fmt.Errorf(
-				"%q: must be a setting that the line does not have yet, such as partitions=4 or retention.ms=86400000",
-				word)
+				"%q: must be a setting that the line does not have yet, such as partitions=4 or retention.ms=1d", setting)
 		}
-		t.Settings[name] = value
+		if value == "" { // the default, as in zue-client
+			continue
+		}
+		if t.Settings[name], err = units.ParseSetting(name, value); err != nil {
+			return t, fmt.Errorf("%s: %w", setting, err)
+		}
 	}
 	if text, ok := t.Settings["partitions"]; ok {
 		delete(t.Settings, "partitions")
-		if t.Partitions, err = strconv.Atoi(text); err != nil || t.Partitions < 1 {
-			return t, errors.New("partitions: must be a number, at least 1")
+		if t.Partitions, err = units.ParseBetween(text, 1, server.MaxTopicPartitions); err != nil {
+			return t, fmt.Errorf("partitions=%s: %w", text, err)
 		}
 	}
 	return t, t.Validate()

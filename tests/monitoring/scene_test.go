@@ -20,9 +20,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/zue-log/zue/client"
-	"github.com/zue-log/zue/replication/conf"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/server"
+	"github.com/zue-log/zue/server/conf"
 	"github.com/zue-log/zue/storage/vfs"
 	"github.com/zue-log/zue/tests/harness"
 )

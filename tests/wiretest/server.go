@@ -19,8 +19,8 @@ import (
 
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
-	"github.com/zue-log/zue/replication/conf"
 	"github.com/zue-log/zue/server"
+	"github.com/zue-log/zue/server/conf"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/tests/harness"
 	"github.com/zue-log/zue/tests/harness/member"

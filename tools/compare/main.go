@@ -23,9 +23,9 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/dustin/go-humanize"
 	"github.com/dustin/go-humanize/english"
 
+	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/tests/harness/apache"
 )
 
@@ -103,11 +103,11 @@ func parseFlags(args []string) (o options, err error) {
 	if o.chart != "" && !hasDefaults {
 		return o, fmt.Errorf("-chart %s: -systems must include zue and kafka", o.chart)
 	}
-	size, err := humanize.ParseBytes(*bytes)
+	size, err := units.ParseSize(*bytes)
 	if err != nil || size == 0 || size > 1<<50 {
 		return o, fmt.Errorf("-bytes %s: must be a size such as 2GiB", *bytes)
 	}
-	o.bytes = int64(size)
+	o.bytes = size
 	if o.workloads, err = regexp.Compile("^(?:" + *workloads + ")"); err != nil {
 		return o, fmt.Errorf("-workloads: %w", err)
 	}

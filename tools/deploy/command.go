@@ -7,7 +7,6 @@ import (
 	"io"
 	"os"
 	"path/filepath"
-	"strconv"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -15,7 +14,9 @@ import (
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/internal/units"
+	"github.com/zue-log/zue/internal/usertext"
 	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/server/conf"
 	"github.com/zue-log/zue/tools/deploy/internal/cluster"
 	"github.com/zue-log/zue/tools/deploy/internal/machine"
 )
@@ -60,7 +61,7 @@ If a command fails, run it again: it continues where it stopped.`,
 			return program.Usagef("unknown command %q", args[0])
 		},
 	}
-	root.SetFlagErrorFunc(func(_ *cobra.Command, err error) error { return program.Usagef("%w", err) })
+	root.SetFlagErrorFunc(func(_ *cobra.Command, err error) error { return program.Usagef("%w", program.FlagError(err)) })
 	flags := root.PersistentFlags()
 	flags.StringVarP(&a.inventory, "inventory", "i", cluster.InventoryName, "`file` that lists the machines")
 	flags.StringVar(&a.programs, "programs", "",
@@ -143,18 +144,18 @@ func (a *app) nodeCommand(
 
 func parseNodes(args []string) (ids []core.NodeID, err error) {
 	for _, arg := range args {
-		id, err := strconv.ParseUint(arg, 10, 16)
-		if err != nil || id < 1 || id > core.MaxNodeID {
-			return nil, program.Usagef("node id %q: must be a number from 1 to %d", arg, core.MaxNodeID)
+		id, err := conf.ParseNodeID(arg)
+		if err != nil {
+			return nil, program.Usagef("node id %q: %w", arg, err)
 		}
-		ids = append(ids, core.NodeID(id))
+		ids = append(ids, id)
 	}
 	return ids, nil
 }
 
 // withCluster reads the inventory, connects to the machines, and calls do.
 func (a *app) withCluster(ctx context.Context, do func(*cluster.Cluster) error) error {
-	text, err := os.ReadFile(a.inventory)
+	text, err := usertext.ReadFile(a.inventory)
 	if err != nil {
 		return fmt.Errorf("read the inventory: %w; \"zue-deploy init\" creates one", err)
 	}

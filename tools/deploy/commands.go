@@ -13,6 +13,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/tools/deploy/internal/cluster"
 )
 
@@ -141,7 +142,7 @@ func (a *app) status(c *cluster.Cluster, ctx context.Context) error {
 }
 
 func (a *app) logsCommand() *cobra.Command {
-	lines, since := 0, ""
+	lines, since := 0, time.Time{}
 	cmd := &cobra.Command{
 		Use:   "logs",
 		Short: "Show the log lines of all servers",
@@ -158,7 +159,7 @@ func (a *app) logsCommand() *cobra.Command {
 		},
 	}
 	cmd.Flags().IntVarP(&lines, "lines", "n", 100, "`number` of lines of each server")
-	cmd.Flags().StringVar(&since, "since", "", "show only lines after this `time`, such as \"10 min ago\"")
+	cmd.Flags().Var(program.TimeFlag(&since), "since", "show only lines after this `time`, such as \"10 min ago\"")
 	return cmd
 }
 

@@ -102,7 +102,7 @@ func TestImports(t *testing.T) {
 		}
 		seen[pkg] = true
 		if !matches([]string{"net/...", "replication/...", "storage/..."}, pkg) {
-			patterns = append(patterns, "internal/units")
+			patterns = append(patterns, "internal/units", "internal/usertext")
 		}
 		for _, name := range importsOf(f) {
 			if !matches(patterns, name) {

@@ -15,8 +15,10 @@ import (
 	"sync/atomic"
 	"syscall"
 
+	"github.com/zue-log/zue/internal/usertext"
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/scram"
+	"github.com/zue-log/zue/replication/catalog"
 )
 
 const (
@@ -42,12 +44,15 @@ type Keyring struct {
 	tls       atomic.Pointer[certificates] // nil: TLS is off
 	secrets   atomic.Pointer[secrets]
 	reloadErr atomic.Pointer[string] // why the last reload has failed; nil: it has not
+	// olderPeers says that the cluster may have nodes that take a byte order mark for a part of the first secret.
+	olderPeers atomic.Bool
 }
 
 // secrets is one version of the file with the cluster's secrets.
 type secrets struct {
 	all    []string
-	strong bool // there are secrets, and all have minSecretBytes
+	marked string // the first secret with its byte order mark, or "" if the file has none
+	strong bool   // there are secrets, and all have minSecretBytes
 	// keys has the secrets that also work as an administrator's password, by the user name under which clients present
 	// them. Each function derives the SCRAM credentials on first use, because that is slow.
 	keys map[string]func() *User
@@ -59,48 +64,43 @@ func NewKeyring(files TLSOptions, secretFile string) (*Keyring, error) {
 	return k, errors.Join(k.loadCertificates(), k.loadSecrets())
 }
 
-// ReadSecrets returns the secrets in a file: its lines that are not empty, without white space at their ends. It fails
-// if there are none.
-func ReadSecrets(path string) (all []string, err error) {
+// ReadSecrets returns the secrets in a file, as [usertext.Secrets] does. It fails if there are none.
+func ReadSecrets(path string) (all []string, marked string, err error) {
 	b, err := os.ReadFile(path)
 	if err != nil {
-		return nil, err
+		return nil, "", err
 	}
-	for line := range strings.Lines(string(b)) {
-		if line = strings.TrimSpace(line); line != "" {
-			all = append(all, line)
-		}
-	}
+	all, marked = usertext.Secrets(b)
 	isCommentOrHeader := func(s string) bool { return strings.HasPrefix(s, "#") || strings.HasPrefix(s, "-----") }
 	switch {
 	case len(all) == 0:
-		return nil, errors.New("the file is empty: write a secret to it, " +
+		return nil, "", errors.New("the file is empty: write a secret to it, " +
 			"such as the output of \"openssl rand -hex 32\", and copy it to all nodes")
 	case len(all) > 1 && slices.ContainsFunc(all, isCommentOrHeader):
-		return nil, errors.New("each line of the file is a secret: remove comments and headers")
+		return nil, "", errors.New("each line of the file is a secret: remove comments and headers")
 	}
-	return all, nil
+	return all, marked, nil
 }
 
 // loadSecrets reads or rereads the cluster secrets. It refuses to replace strong secrets with ones that are too short.
 func (k *Keyring) loadSecrets() (err error) {
 	s := &secrets{keys: map[string]func() *User{}}
 	if k.secretFile != "" {
-		if s.all, err = ReadSecrets(k.secretFile); err != nil {
+		if s.all, s.marked, err = ReadSecrets(k.secretFile); err != nil {
 			return fmt.Errorf("read the cluster's secret: %w", err)
 		}
 		s.strong = !slices.ContainsFunc(s.all, func(secret string) bool { return len(secret) < minSecretBytes })
 	}
 	switch old := k.secrets.Load(); {
 	case old == nil:
-	case slices.Equal(old.all, s.all):
+	case slices.Equal(old.all, s.all) && old.marked == s.marked:
 		return nil
 	case old.strong && !s.strong:
 		return fmt.Errorf("%s: each secret must have at least %d characters", k.secretFile, minSecretBytes)
 	}
 	// The admin key and each long enough secret also work as an administrator's password. Deriving their SCRAM
 	// credentials is slow, so it happens on first use.
-	for _, key := range append([]string{k.adminKey}, s.all...) {
+	for _, key := range append([]string{k.adminKey, s.marked}, s.all...) {
 		if len(key) >= minSecretBytes {
 			s.keys[api.KeyUser(key)] = sync.OnceValue(func() *User {
 				return &User{Credentials: scram.NewCredentials(key)}
@@ -187,8 +187,24 @@ func (k *Keyring) Describe(st *api.Status) {
 	}
 }
 
-// Secrets returns the cluster's secrets, which the caller must not modify.
-func (k *Keyring) Secrets() []string { return k.secrets.Load().all }
+// Secrets returns the cluster's secrets, which the caller must not modify. A node presents the first, and accepts all.
+// If the file has a byte order mark, they include the first secret with that mark, which older nodes present and
+// demand. So an upgrade does not split the cluster.
+func (k *Keyring) Secrets() []string {
+	switch s := k.secrets.Load(); {
+	case s.marked == "":
+		return s.all
+	case k.olderPeers.Load():
+		return append([]string{s.marked}, s.all...)
+	default:
+		return append(slices.Clone(s.all), s.marked)
+	}
+}
+
+// SetLevel tells the keyring the format level of the cluster of which this node is a member.
+func (k *Keyring) SetLevel(level catalog.Level) {
+	k.olderPeers.Store(level < catalog.SafeDefaultsLevel)
+}
 
 // CheckStrong returns an error unless there is a cluster secret, and each secret has at least minSecretBytes.
 func (k *Keyring) CheckStrong() error {
@@ -200,23 +216,22 @@ func (k *Keyring) CheckStrong() error {
 
 // anyStrong reports whether one of the secrets is long enough that a cluster with users may accept it.
 func (k *Keyring) anyStrong() bool {
-	return slices.ContainsFunc(k.Secrets(), func(secret string) bool { return len(secret) >= minSecretBytes })
+	return slices.ContainsFunc(k.secrets.Load().all, func(secret string) bool { return len(secret) >= minSecretBytes })
 }
 
 // NodeToken returns the HTTP Authorization header with which one node requests the status of another, or "" if the
 // cluster secret is missing or too short. The token allows nothing else, because without TLS it can be overheard.
 func (k *Keyring) NodeToken() string {
-	if s := k.secrets.Load(); s.strong {
-		return nodeToken(s.all[0])
+	if k.secrets.Load().strong {
+		return nodeToken(k.Secrets()[0])
 	}
 	return ""
 }
 
 // IsNodeToken reports whether a header is the NodeToken of any of the secrets.
 func (k *Keyring) IsNodeToken(header string) bool {
-	s := k.secrets.Load()
 	matches := func(secret string) bool { return hmac.Equal([]byte(header), []byte(nodeToken(secret))) }
-	return s.strong && slices.ContainsFunc(s.all, matches)
+	return k.secrets.Load().strong && slices.ContainsFunc(k.Secrets(), matches)
 }
 
 // nodeToken derives from a cluster secret the HTTP Authorization header with which nodes request each other's status.

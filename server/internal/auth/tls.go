@@ -7,10 +7,10 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"os"
 	"slices"
 
 	"github.com/zue-log/zue/internal/pki"
+	"github.com/zue-log/zue/internal/usertext"
 	"github.com/zue-log/zue/net/transport"
 )
 
@@ -53,7 +53,7 @@ func readPEMFiles(o *TLSOptions) (files pemFiles, err error) {
 	read := func(path string) string {
 		var contents []byte
 		if err == nil && path != "" {
-			contents, err = os.ReadFile(path)
+			contents, err = usertext.ReadFile(path)
 		}
 		return string(contents)
 	}

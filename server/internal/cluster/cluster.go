@@ -16,8 +16,9 @@ import (
 
 	"github.com/zue-log/zue/net/transport"
 	"github.com/zue-log/zue/replication"
-	"github.com/zue-log/zue/replication/conf"
+	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/server/conf"
 	"github.com/zue-log/zue/server/internal/auth"
 	"github.com/zue-log/zue/server/internal/errcode"
 )
@@ -91,6 +92,7 @@ func New(o Options) (_ *Cluster, err error) {
 	c.alone.Store(o.Identity.Alone || bootstrapsAlone)
 	if o.Identity.Member {
 		c.id = o.Identity.Cluster
+		o.Keys.SetLevel(catalog.FirstLevel) // until the log is loaded
 	}
 	c.witness = witness{
 		seen:            ReadSeen(o.Dir),
@@ -113,10 +115,18 @@ func New(o Options) (_ *Cluster, err error) {
 // itself calls may be used.
 func (c *Cluster) Start(node *replication.Node) {
 	c.node = node
+	c.shareLevel()
 	// Start the clock that measures how long the node has been without a leader.
 	c.last.At, c.last.LastHadLeader = time.Now(), time.Now() // nothing reads them yet
 	close(c.started)
 	c.tasks.Go(c.monitor)
+}
+
+// shareLevel passes the format level on to the keyring. A node with a new log does not know its cluster's level.
+func (c *Cluster) shareLevel() {
+	if c.opts.Identity.Member {
+		c.opts.Keys.SetLevel(c.node.Catalog().Level())
+	}
 }
 
 // Close closes the connections to other nodes, and waits for all goroutines. The node must have stopped.
@@ -206,6 +216,7 @@ func (c *Cluster) SetNodes(nodes []core.Node) {
 // cluster id.
 func (c *Cluster) observe(st *core.Status) {
 	c.alone.Store(st.Alone)
+	c.shareLevel()
 	c.readReplicas.Store(new(c.findReadReplicas(st)))
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -16,9 +16,10 @@ import (
 	"time"
 
 	"github.com/zue-log/zue/internal/units"
-	"github.com/zue-log/zue/replication/conf"
+	"github.com/zue-log/zue/internal/usertext"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/server"
+	"github.com/zue-log/zue/server/conf"
 )
 
 const (
@@ -93,7 +94,7 @@ func New(o Options) (*Cluster, error) {
 // configure reads cluster.conf, or creates it for a new cluster, and opens the port of each node.
 func (c *Cluster) configure(o Options) error {
 	path := filepath.Join(o.Dir, "cluster.conf")
-	text, err := os.ReadFile(path)
+	text, err := usertext.ReadFile(path)
 	isNew := errors.Is(err, fs.ErrNotExist)
 	if isNew {
 		text, err = c.addNewNodes(o)

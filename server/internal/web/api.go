@@ -55,6 +55,7 @@ func (s *Server) addDescribedRoutes(mux *router) *huma.OpenAPI {
 	addQueues(routes)
 	handle(routes, "GET /v1/cluster", "describeCluster", "Describe the state of all nodes", s.describeCluster)
 	handle(routes, "GET /v1/cluster/clients", "listClusterClients", "List the connections of all nodes", s.listClients)
+	handle(routes, "GET /v1/value", "understandValue", "Show how Zue reads a setting or a quota", understandValue)
 	return routes.OpenAPI()
 }
 
@@ -199,8 +200,10 @@ func register[In, Out any](
 // whatever its Content-Type, because curl -d labels every body as a form.
 func prepare(ctx huma.Context, next func(huma.Context)) {
 	x := sessionOf(ctx.Context())
-	x.failure = x.checkInput()
-	if x.failure != nil {
+	if x.failure = x.checkInput(); x.failure != nil {
+		return
+	}
+	if x.failure = respellQuery(x.request, ctx.Operation().Parameters); x.failure != nil {
 		return
 	}
 	if humaReadsBody := ctx.Operation().BodyReadTimeout != 0; humaReadsBody {

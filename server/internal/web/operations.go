@@ -80,6 +80,9 @@ func (r route) serve(x *session) error {
 	if err := r.addParameters(fields, x.request); err != nil {
 		return err
 	}
+	if err := respellArgument(r.Name, fields); err != nil {
+		return err
+	}
 	if err := r.prepare(x, fields); err != nil {
 		return err
 	}
@@ -202,6 +205,7 @@ var literal = regexp.MustCompile(`^(true|false|0|-?[1-9]\d*)$`)
 // parameterJSON converts the text of a URL parameter to JSON of the type that schema expects. Text that does not fit
 // becomes a JSON string, which validation rejects later.
 func parameterJSON(schema *huma.Schema, text string) json.RawMessage {
+	text = respellInteger(schema, text)
 	var value any = text
 	switch {
 	case schema.Type == huma.TypeArray:

@@ -25,7 +25,7 @@ type (
 	wantedJobs struct {
 		Topic string `json:"topic" pattern:"^[a-zA-Z0-9._-]{1,249}$" patternDescription:"up to 249 letters, digits, dots, _ and -" example:"default"`
 		Limit int    `json:"limit,omitempty" nullable:"true" minimum:"1" maximum:"1000" doc:"The maximum number of records to return. The default is 1."`
-		Wait  string `json:"wait,omitempty" nullable:"true" pattern:"^[0-9]{1,6}([.][0-9]{1,3})?(ms|s|m)?$" patternDescription:"a duration such as 30s or 500ms" doc:"How long to wait for the first record, such as 30s or 500ms. Capped at one minute."`
+		Wait  string `json:"wait,omitempty" nullable:"true" pattern:"^[0-9.]" patternDescription:"a duration such as 30s or 500ms" doc:"How long to wait for the first record, such as 30s or 500ms. Capped at one minute."`
 		From  string `json:"from,omitempty" nullable:"true" enum:"start,end" doc:"Where the group begins if it has never read the topic. The default is the start, unless the group sets share.auto.offset.reset."`
 
 		Existing bool `json:"existing,omitempty" nullable:"true" doc:"Fail with 404 unless the group already reads the topic. Set it after the first response for this topic, so that a deleted group does not begin again."`
@@ -55,7 +55,7 @@ type (
 		Accept   []receipt   `json:"accept,omitempty" doc:"Receipts of records that are done."`
 		Release  []receipt   `json:"release,omitempty" doc:"Receipts of records that the group should deliver again, after its backoff."`
 		Postpone []receipt   `json:"postpone,omitempty" doc:"Like release, but the deliveries do not count for the group's limit."`
-		Delay    *string     `json:"delay,omitempty" pattern:"^[0-9]{1,9}([.][0-9]{1,3})?(ms|s|m|h)$" doc:"Replaces the backoff for release and postpone, such as 0s, 500ms or 10m. At most 168h."`
+		Delay    *string     `json:"delay,omitempty" pattern:"^[0-9.]" doc:"Replaces the backoff for release and postpone, such as 0s, 500ms or 10m. At most 7d."`
 		Reject   []receipt   `json:"reject,omitempty" doc:"Receipts of records that cannot be processed. They become dead letters."`
 		Renew    []receipt   `json:"renew,omitempty" doc:"Receipts of records whose locks should be renewed."`
 		Appends  []newAppend `json:"appends,omitempty" doc:"As for /v1/append, without expected_offset. They are applied if and only if all receipts are valid."`
@@ -91,11 +91,15 @@ func receive(x *session, in *jobsOfGroup) (*struct{}, error) {
 	if err := x.checkWritable(); err != nil {
 		return nil, err
 	}
+	wait, err := parseWait(in.Body.Wait)
+	if err != nil {
+		return nil, err
+	}
 	r := coordinator.Receive{
 		Group:      in.Group,
 		Topic:      in.Body.Topic,
 		MaxRecords: max(in.Body.Limit, 1),
-		Wait:       parseWait(in.Body.Wait),
+		Wait:       wait,
 		Existing:   in.Body.Existing,
 	}
 	if in.Body.From != "" {
@@ -243,25 +247,22 @@ func (a *acknowledgement) outcomes() (all []coordinator.ReceiptOutcome, err erro
 	return all, nil
 }
 
-var delayPattern = regexp.MustCompile(`^[0-9]{1,9}([.][0-9]{1,3})?(ms|s|m|h)$`)
-
 // delay returns the requested delay before released or postponed records are delivered again. It returns nil if the
 // request has none, so that the group's backoff applies.
 func (a *acknowledgement) delay() (*time.Duration, error) {
 	if a.Delay == nil {
 		return nil, nil
 	}
-	if !delayPattern.MatchString(*a.Delay) {
-		return nil, errcode.New(errcode.InvalidRequest,
-			"delay %.40q: must be a number with the unit ms, s, m or h, such as 10m", *a.Delay)
+	delay, err := units.ParseDuration(*a.Delay)
+	if err != nil {
+		return nil, errcode.New(errcode.InvalidAcknowledgement, "delay %.40q: %w", *a.Delay, err)
 	}
 	if len(a.Release)+len(a.Postpone) == 0 {
 		return nil, errcode.New(errcode.InvalidAcknowledgement, `"delay" needs a receipt to release or postpone`)
 	}
-	delay, err := time.ParseDuration(*a.Delay)
-	if err != nil || delay > share.MaxDelay {
-		return nil, errcode.New(errcode.InvalidAcknowledgement, "delay %s: must be at most %.0fh", *a.Delay,
-			share.MaxDelay.Hours())
+	if delay > share.MaxDelay {
+		return nil, errcode.New(errcode.InvalidAcknowledgement, "delay %s: must be at most %s", *a.Delay,
+			units.Duration(share.MaxDelay))
 	}
 	return &delay, nil
 }

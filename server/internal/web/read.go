@@ -48,11 +48,11 @@ type Selection struct {
 	LastEventID string              `header:"Last-Event-ID" pattern:"^([A-Za-z0-9_-]{32})?$" doc:"Like cursor, unless it is empty. It overrides cursor, and both override offset, since and from, of which only one may be given."`
 	Cursor      string              `query:"cursor" pattern:"^[A-Za-z0-9_-]{32}$" patternDescription:"a cursor from an earlier response" doc:"Continue from the cursor of an earlier read of the same topics and partition, on any node."`
 	Offset      optional[int64]     `query:"offset" minimum:"0" doc:"The offset at which to start. Unless it is 0, partition is required if there is more than one."`
-	Since       optional[time.Time] `query:"since" doc:"The first record with at least this timestamp."`
+	Since       optional[time.Time] `query:"since" doc:"The first record with at least this timestamp. A duration such as 2h means that long ago."`
 	From        string              `query:"from" enum:"start,end" doc:"The default is start, or end with order=newest."`
 	Order       string              `query:"order" enum:"oldest,newest" default:"oldest" doc:"newest reads backwards. A stream cannot do that."`
 	Limit       int                 `query:"limit" minimum:"1" maximum:"10000" default:"100" doc:"The maximum number of records. A response also ends after 16 MiB, or a second of work. A stream cannot have a limit."`
-	Wait        string              `query:"wait" pattern:"^[0-9]{1,6}([.][0-9]{1,3})?(ms|s|m)?$" patternDescription:"seconds, or a duration such as 500ms" doc:"How long to wait for the first record, such as 30 or 500ms. Capped at one minute."`
+	Wait        string              `query:"wait" pattern:"^[0-9.]" patternDescription:"seconds, or a duration such as 500ms" doc:"How long to wait for the first record, such as 30 or 500ms. Capped at one minute."`
 	Search      string              `query:"search" maxLength:"1024" doc:"Only records whose key, value or headers contain this text, after decoding. The case of ASCII letters does not matter."`
 	Filter      string              `query:"filter" minLength:"1" doc:"Only records for which this CEL expression is true, such as value.total > 100. The variables are value, key, headers, topic, partition, offset and timestamp. At most 2048 bytes."`
 	Cut         optional[uint16]    `query:"cut" doc:"Shortens keys, values and headers to this many bytes, and to 20 headers."`
@@ -105,6 +105,7 @@ func addReads(api huma.API) {
 type readRequest struct {
 	*session
 	*Selection
+	maxWait    time.Duration // the parsed Wait
 	reader     *broker.Reader
 	search     *recordtext.Search
 	filter     *filter.Filter // nil: any record
@@ -123,6 +124,9 @@ type readRequest struct {
 func (x *session) read(topics []string, s *Selection) (err error) {
 	r := &readRequest{session: x, Selection: s, search: recordtext.NewSearch(s.Search), headMemory: x.Meter.Taken()}
 	if err := r.checkParameters(); err != nil {
+		return err
+	}
+	if r.maxWait, err = parseWait(s.Wait); err != nil {
 		return err
 	}
 	if err := x.catchUp(s.Consistency); err != nil {
@@ -284,15 +288,14 @@ func (r *readRequest) pageFull() bool { return r.found == r.Limit || r.bytes >= 
 // only for the first record, and returns the number of offsets left to read.
 func (r *readRequest) fillPage(visit broker.Visit) (remaining uint64, err error) {
 	began := time.Now()
-	maxWait := parseWait(r.Wait)
 	deadline := began.Add(r.Limits().Timeouts.Page)
 	for {
 		wait := time.Duration(0)
 		if r.found == 0 {
-			wait = max(maxWait-time.Since(began), 0)
+			wait = max(r.maxWait-time.Since(began), 0)
 		}
 		advanced, err := r.forward(wait, visit)
-		keepWaiting := r.found == 0 && time.Since(began) < maxWait && !r.shouldStop(advanced)
+		keepWaiting := r.found == 0 && time.Since(began) < r.maxWait && !r.shouldStop(advanced)
 		outOfTime := advanced && !keepWaiting && time.Now().After(deadline)
 		switch {
 		case err != nil, r.pageFull(), outOfTime:
@@ -304,16 +307,6 @@ func (r *readRequest) fillPage(visit broker.Visit) (remaining uint64, err error)
 			return 0, nil
 		}
 	}
-}
-
-// parseWait parses the already validated parameter "wait": a duration, a number of seconds, or "" for 0. The result is
-// capped at one minute.
-func parseWait(text string) time.Duration {
-	d, err := time.ParseDuration(text)
-	if err != nil {
-		d, _ = time.ParseDuration(text + "s")
-	}
-	return min(d, time.Minute)
 }
 
 // errManyWaiting refuses a long poll or a stream if there is no memory left for reads that wait for records.

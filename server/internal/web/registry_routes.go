@@ -353,10 +353,13 @@ func putConfig(r *registryRequest) (any, error) {
 	}
 	change := api.SchemaSettingsChange{Subject: r.subject}
 	change.Normalize = body.Normalize
-	if body.Compatibility != nil {
-		if change.Compatibility = strings.ToUpper(*body.Compatibility); change.Compatibility == "" {
-			return nil, registry.ErrInvalidLevel
-		}
+	// Confluent ignores "compatibilityLevel" here, so that sending back an edited response would change nothing.
+	change.Compatibility = strings.ToUpper(*cmp.Or(body.Compatibility, &body.Level))
+	switch {
+	case body.Level != "" && !strings.EqualFold(body.Level, change.Compatibility):
+		return nil, errcode.New(errcode.InvalidLevel, "compatibility and compatibilityLevel differ: leave one out")
+	case change.Compatibility == "" && (body.Compatibility != nil || body.Normalize == nil):
+		return nil, registry.ErrInvalidLevel
 	}
 	s, err := changeRegistry(r, api.AlterSchemaSettings, change)
 	response := confluentConfig{Normalize: s.Own.Normalize}

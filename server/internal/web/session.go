@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/zue-log/zue/internal/recordtext"
+	"github.com/zue-log/zue/internal/usertext"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/conn"
 	"github.com/zue-log/zue/server/internal/errcode"
@@ -241,7 +242,12 @@ func (x *session) readBody() error {
 	x.out.bodyUnread = false
 	// The body, its decoded form and the response need bodyFactor times the body's length. The body is reserved
 	// already.
-	return x.Meter.Take((bodyFactor-1)*len(x.body) + structureMemory(x.body))
+	received := len(x.body)
+	if err := x.Meter.Take((bodyFactor - 1) * received); err != nil {
+		return err
+	}
+	x.body = usertext.Decode(x.body) // it may be a file, which grows if it is UTF-16
+	return x.Meter.Take(bodyFactor*max(len(x.body)-received, 0) + structureMemory(x.body))
 }
 
 // receiveBody reads the request body into x.body. It doubles the buffer and its memory reservation as data arrives, so

@@ -6,6 +6,8 @@ import (
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
+
+	"github.com/zue-log/zue/internal/program"
 )
 
 // Commands returns a Markdown reference section for each of the commands and their subcommands, except hidden ones. An
@@ -21,6 +23,7 @@ func Commands(commands ...*cobra.Command) (text string) {
 
 // Command returns the Markdown reference section for a command, without its subcommands.
 func Command(cmd *cobra.Command) string {
+	program.UseGrammar(cmd) // for the defaults as the help shows them
 	text := "\n## " + cmd.CommandPath() + "\n\n" + Text(cmd.Short) + "."
 	if len(cmd.Aliases) > 0 {
 		text += " Alias: `" + strings.Join(cmd.Aliases, "`, `") + "`."

@@ -17,6 +17,7 @@ import (
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/internal/progress"
+	"github.com/zue-log/zue/internal/usertext"
 	"github.com/zue-log/zue/net/api"
 )
 
@@ -27,6 +28,21 @@ type Auth struct {
 	User, Password string
 	// Token returns the access token from "zue-client login". It is nil if the client does not use one.
 	Token func(context.Context) (string, error)
+
+	file string // from which Password was read, or ""
+}
+
+// markHint returns advice for a refused password if its file has a byte order mark, and otherwise "".
+func (a *Auth) markHint() string {
+	if info, err := os.Stat(a.file); err != nil || !info.Mode().IsRegular() { // a pipe cannot be read again
+		return ""
+	}
+	data, _ := os.ReadFile(a.file)
+	if _, marked := usertext.Secrets(data); marked == "" {
+		return ""
+	}
+	return a.file + " begins with a byte order mark, which an earlier version of Zue may have stored with the " +
+		`password: log in with a copy that has an empty first line, and set the password again with "user password"`
 }
 
 // flags defines the connection and authentication flags, and binds them to the fields of p.
@@ -68,6 +84,7 @@ func (a *Auth) Read(ctx context.Context, p Profile) (err error) {
 		return err
 	}
 	a.User = p.User
+	a.file = program.FromCaller(p.PasswordFile)
 	switch {
 	case p.KeyFile != "":
 		// The server's admin key serves as the password, and the user name is derived from it.
@@ -93,7 +110,7 @@ func readTLS(p Profile) (*tls.Config, error) {
 	}
 	config := &tls.Config{}
 	if p.CAFile != "" {
-		b, err := os.ReadFile(program.FromCaller(p.CAFile))
+		b, err := usertext.ReadFile(program.FromCaller(p.CAFile))
 		if err != nil {
 			return nil, fmt.Errorf("--tls-ca: %w", err)
 		}
@@ -103,7 +120,7 @@ func readTLS(p Profile) (*tls.Config, error) {
 		}
 	}
 	if p.CertFile != "" {
-		pair, err := tls.LoadX509KeyPair(program.FromCaller(p.CertFile), program.FromCaller(p.CertKeyFile))
+		pair, err := usertext.LoadKeyPair(program.FromCaller(p.CertFile), program.FromCaller(p.CertKeyFile))
 		if err != nil {
 			return nil, fmt.Errorf("--tls-cert %s with --tls-key %s: %w", p.CertFile, p.CertKeyFile, err)
 		}
@@ -119,7 +136,7 @@ func (a *App) InputPassword(ctx context.Context, prompt string) (string, error) 
 	if progress.IsTerminal(a.Stdin) {
 		return AskPassword(ctx, prompt)
 	}
-	line, err := bufio.NewReader(io.LimitReader(a.Stdin, 2*program.MaxPassword)).ReadString('\n')
+	line, err := bufio.NewReader(io.LimitReader(usertext.NewReader(a.Stdin), 2*program.MaxPassword)).ReadString('\n')
 	if err != nil && err != io.EOF {
 		return "", fmt.Errorf("read the password: %w", err)
 	}

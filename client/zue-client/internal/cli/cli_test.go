@@ -60,17 +60,18 @@ func TestUnits(t *testing.T) {
 		"retention.ms=1001": {"1001", "1.001s"}, "retention.ms=forever": {"-1", "-1"}, "retention.ms=": {"", ""}, "cleanup.policy=7d": {"7d", "7d"},
 		"retention.bytes=10GiB": {"10737418240", "10GiB"}, "max.message.bytes=2kB": {"2000", "2000"},
 	} {
-		name, value, _ := strings.Cut(setting, "=")
-		plain, err := withoutUnit(name, value)
+		name, _, _ := strings.Cut(setting, "=")
+		_, settings, err := SplitSettings([]string{setting})
 		require.NoError(t, err)
+		plain := settings[name]
 		require.Equal(t, want, [2]string{plain, WithUnit(name, plain)}, setting)
 	}
 	for _, setting := range []string{
-		"retention.ms=7y", "retention.ms=d", "retention.ms=-1d", "retention.ms=1d-1h", "retention.ms=99999w", "retention.ms=15000w2000d", "retention.ms=1.5",
+		"retention.ms=7y", "retention.ms=d", "retention.ms=-1d", "retention.ms=1d-1h", "retention.ms=99999999999w", "retention.ms=1.5",
 		"retention.ms=500us", "retention.bytes=-1GiB", "retention.bytes=9EiB", "retention.bytes=much",
 	} {
 		_, _, err := SplitSettings([]string{setting})
-		require.ErrorContains(t, err, setting+": must be a ")
+		require.ErrorContains(t, err, setting+": ")
 	}
 	require.Equal(t, "1 node, 0 nodes", units.Count(1, "node")+", "+units.Count(0, "node"))
 }

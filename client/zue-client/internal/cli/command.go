@@ -6,6 +6,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -69,7 +70,11 @@ func (a *App) Run(ctx context.Context, root *cobra.Command, args []string) int {
 		fmt.Fprintf(a.Stderr, "\n%s", usageOf(cmd))
 		return program.ExitUsage
 	}
-	if h := hint(err); h != "" {
+	h := hint(err)
+	if IsCode(err, wire.CodeUnauthenticated) {
+		h = cmp.Or(a.Auth.markHint(), h)
+	}
+	if h != "" {
 		fmt.Fprintf(a.Stderr, "hint: %s\n", h)
 	}
 	if errors.Is(err, client.ErrMaybeApplied) {
@@ -137,8 +142,7 @@ applied, for example after a timeout.`,
 	root.SetVersionTemplate("{{.Name}} {{.Version}}\n")
 	root.SetFlagErrorFunc(flagError)
 	flags := root.PersistentFlags()
-	a.Timeout = DefaultTimeout
-	flags.Var(DurationFlag(&a.Timeout), "timeout", "how long to wait for the server")
+	flags.DurationVar(&a.Timeout, "timeout", DefaultTimeout, "how long to wait for the server")
 	flags.BoolVarP(&a.JSON, "json", "J", false, "print the result as JSON")
 	flags.StringVar(&a.profile, "profile", "", "use the profile with this `name`")
 	a.fromFlags.flags(flags)

@@ -39,6 +39,8 @@ func hint(err error) string {
 		return codeHints[refusal.Code]
 	}
 	switch {
+	case errors.Is(err, api.ErrNotUTF8):
+		return "check the encoding of the terminal, or of the script or file that has the value"
 	case errors.Is(err, context.Canceled), errors.Is(err, client.ErrOtherCluster):
 		return ""
 	case errors.As(err, new(tls.RecordHeaderError)):

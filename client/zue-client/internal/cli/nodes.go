@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"net"
 	"os"
 	"slices"
@@ -16,6 +17,7 @@ import (
 
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/internal/program"
+	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/net/wire"
 )
 
@@ -70,15 +72,15 @@ func parseAddress(host, port string) (string, error) {
 	if host == "" {
 		return "", program.Usagef("host \"\": must not be empty")
 	}
-	n, err := strconv.ParseUint(port, 10, 16)
-	if err != nil || n == 0 {
-		return "", program.Usagef("port %q: must be a number from 1 to 65535", port)
+	n, err := units.ParseBetween(port, 1, math.MaxUint16)
+	if err != nil {
+		return "", program.Usagef("port %q: %w", port, err)
 	}
 	// JoinHostPort adds brackets to an IPv6 address.
 	if strings.HasPrefix(host, "[") && strings.HasSuffix(host, "]") {
 		host = host[1 : len(host)-1]
 	}
-	return net.JoinHostPort(host, strconv.FormatUint(n, 10)), nil
+	return net.JoinHostPort(host, strconv.Itoa(n)), nil
 }
 
 // ChooseServer resolves the addresses and authentication settings for a command. Each setting comes from the first of

@@ -18,6 +18,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/zue-log/zue/internal/program"
+	"github.com/zue-log/zue/internal/usertext"
 )
 
 // Profile holds the settings for connecting and authenticating to a cluster. Profiles are saved to disk, so they
@@ -102,7 +103,7 @@ func readProfiles() (*profiles, error) {
 		return all, nil
 	}
 	path := filepath.Join(all.dir, profilesFile)
-	b, err := os.ReadFile(path)
+	b, err := usertext.ReadFile(path)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
 		return all, nil

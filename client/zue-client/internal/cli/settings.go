@@ -1,13 +1,9 @@
 package cli
 
 import (
-	"errors"
 	"maps"
-	"math"
 	"slices"
-	"strconv"
 	"strings"
-	"time"
 
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/internal/program"
@@ -27,9 +23,12 @@ func SplitSettings(args []string) (others []string, settings client.Settings, er
 		if _, twice := settings[name]; twice {
 			return nil, nil, program.Usagef("%s: is given twice", name)
 		}
-		if settings[name], err = withoutUnit(name, value); err != nil {
-			return nil, nil, program.Usagef("%s: %w", arg, err)
+		if value != "" { // an empty value restores the default
+			if value, err = units.ParseSetting(name, value); err != nil {
+				return nil, nil, program.Usagef("%s: %w", arg, err)
+			}
 		}
+		settings[name] = value
 	}
 	return others, settings, nil
 }
@@ -43,36 +42,5 @@ func FormatSettings(settings client.Settings) string {
 	return strings.Join(all, " ")
 }
 
-// withoutUnit returns the value of a setting as the server needs it: in milliseconds or bytes.
-func withoutUnit(name, value string) (string, error) {
-	if _, err := strconv.ParseInt(value, 10, 64); err == nil || value == "" {
-		return value, nil
-	}
-	switch {
-	case value == "forever" && strings.HasPrefix(name, "retention."):
-		return "-1", nil
-	case strings.HasSuffix(name, ".ms"):
-		d, err := units.ParseDuration(value)
-		if d%time.Millisecond != 0 {
-			return "", errors.New("must be a whole number of milliseconds")
-		}
-		return strconv.FormatInt(d.Milliseconds(), 10), err
-	case strings.HasSuffix(name, ".bytes"):
-		n, err := units.ParseSize(value)
-		return strconv.Itoa(n), err
-	}
-	return value, nil
-}
-
-// WithUnit formats the value of a setting for people, without rounding: a retention.ms of 604800000 becomes "7d".
-func WithUnit(name, value string) string {
-	n, err := strconv.Atoi(value)
-	switch {
-	case err != nil || n <= 0:
-	case strings.HasSuffix(name, ".ms") && n <= math.MaxInt64/int(time.Millisecond):
-		return units.Duration(time.Duration(n) * time.Millisecond)
-	case strings.HasSuffix(name, ".bytes"):
-		return units.ExactSize(n)
-	}
-	return Printable(value)
-}
+// WithUnit formats the value of a setting for a terminal, as [units.Setting] does.
+func WithUnit(name, value string) string { return Printable(units.Setting(name, value)) }

@@ -41,7 +41,7 @@ func (a *app) clientsCommand() *cobra.Command {
 			return a.listClients(cmd.Context(), s, interval)
 		}),
 	}
-	cmd.Flags().Var(cli.DurationFlag(&interval), "interval",
+	cmd.Flags().DurationVar(&interval, "interval", interval,
 		"how long to measure the rates; 0s shows the averages since each client has connected")
 	return cmd
 }

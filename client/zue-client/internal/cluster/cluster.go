@@ -3,7 +3,7 @@ package cluster
 import (
 	"context"
 	"fmt"
-	"strconv"
+	"math"
 
 	"github.com/spf13/cobra"
 
@@ -29,7 +29,7 @@ func (a *app) clusterCommand() *cobra.Command {
 // nodeCommand sets up cmd to take a node id of at least minID as its only argument, and to pass it to action. It
 // returns cmd.
 func (a *app) nodeCommand(
-	cmd *cobra.Command, minID uint64, action func(ctx context.Context, s cli.Server, node uint16) error,
+	cmd *cobra.Command, minID uint16, action func(ctx context.Context, s cli.Server, node uint16) error,
 ) *cobra.Command {
 	cmd.Args = cli.WantArgs("id")
 	cmd.RunE = a.OnServer(func(cmd *cobra.Command, s cli.Server, args []string) error {
@@ -43,12 +43,12 @@ func (a *app) nodeCommand(
 }
 
 // parseNode parses a node id, which must be between minID and maxNode.
-func parseNode(text string, minID uint64) (uint16, error) {
-	node, err := strconv.ParseUint(text, 10, 16)
-	if err != nil || node < minID || node > maxNode {
-		return 0, program.Usagef("node id %q: must be a number from %d to %d", text, minID, maxNode)
+func parseNode(text string, minID uint16) (uint16, error) {
+	node, err := units.ParseBetween(text, minID, maxNode)
+	if err != nil {
+		return 0, program.Usagef("node id %q: %w", text, err)
 	}
-	return uint16(node), nil
+	return node, nil
 }
 
 // parseNodes parses several node ids.
@@ -116,9 +116,9 @@ with "zue-client status". Afterwards, versions of Zue that do not support the le
 		Example: "  zue-client cluster raise-level 2",
 		Args:    cli.WantArgs("level"),
 		RunE: a.OnServer(func(cmd *cobra.Command, s cli.Server, args []string) error {
-			level, err := strconv.ParseUint(args[0], 10, 8)
-			if err != nil || level == 0 {
-				return program.Usagef("level %q: must be a number from 1 to 255", args[0])
+			level, err := units.ParseBetween[uint64](args[0], 1, math.MaxUint8)
+			if err != nil {
+				return program.Usagef("level %q: %w", args[0], err)
 			}
 			return a.WithClient(cmd.Context(), s, client.Options{}, func(ctx context.Context, c *client.Client) error {
 				if err := c.RaiseLevel(ctx, uint8(level)); err != nil {

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math"
 	"os"
 	"slices"
 	"strconv"
@@ -17,6 +18,7 @@ import (
 	"github.com/zue-log/zue/client/zue-client/internal/cli"
 	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/internal/units"
+	"github.com/zue-log/zue/internal/usertext"
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 )
@@ -96,15 +98,16 @@ func (o *resetOptions) parseFlags(cmd *cobra.Command) error {
 	if ways[0] == "shift" {
 		o.Shift = &o.shift
 	}
-	_, err := strconv.ParseUint(o.To, 10, 63)
-	isOffset := err == nil
-	if isOffset || slices.Contains([]string{"", api.Earliest, api.Latest, "start", "end"}, o.To) {
+	if slices.Contains([]string{"", api.Earliest, api.Latest, "start", "end"}, o.To) {
 		return nil
 	}
-	at, err := units.ParseTime(o.To) // here, because the server does not know the user's time zone
+	if offset, err := units.ParseInteger[uint64](o.To); err == nil {
+		o.To = strconv.FormatUint(offset, 10)
+		return nil
+	}
+	at, err := units.ParseTime(o.To, time.Local) // here, because the server does not know the user's time zone
 	if err != nil {
-		return program.Usagef("--to %q: must be earliest, latest, an offset, a time such as 2026-01-05T10:00:00Z, "+
-			"or a duration before now such as 2h", o.To)
+		return program.Usagef("--to %q: is not earliest, latest or an offset, and %w", o.To, err)
 	}
 	o.To = at.UTC().Format(time.RFC3339Nano)
 	return nil
@@ -155,7 +158,7 @@ func (a *app) readOffsets(ctx context.Context, path string) (offsets []api.NewOf
 	if err != nil {
 		return nil, fmt.Errorf("--to-file: %w", err)
 	}
-	for i, line := range strings.Split(string(content), "\n") {
+	for i, line := range strings.Split(string(usertext.Decode(content)), "\n") {
 		fields := strings.Fields(strings.ReplaceAll(line, ",", " "))
 		if len(fields) == 0 {
 			continue
@@ -165,12 +168,12 @@ func (a *app) readOffsets(ctx context.Context, path string) (offsets []api.NewOf
 		if len(fields) != 3 {
 			return nil, invalid
 		}
-		partition, badPartition := strconv.ParseUint(fields[1], 10, 31)
-		offset, badOffset := strconv.ParseUint(fields[2], 10, 63)
+		partition, badPartition := units.ParseBetween[int32](fields[1], 0, math.MaxInt32)
+		offset, badOffset := units.ParseInteger[uint64](fields[2])
 		if badPartition != nil || badOffset != nil {
 			return nil, invalid
 		}
-		offsets = append(offsets, api.NewOffset{Topic: fields[0], Partition: int32(partition), Offset: offset})
+		offsets = append(offsets, api.NewOffset{Topic: fields[0], Partition: partition, Offset: offset})
 	}
 	if len(offsets) == 0 {
 		return nil, errors.New("--to-file: has no offsets")

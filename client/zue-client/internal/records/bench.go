@@ -56,11 +56,11 @@ record to a random one of them. In the produce and read workloads, each client s
 	flags.IntVar(&b.Topics, "topics", 0, "`number` of topics to create and use (default none: use --topic)")
 	flags.StringVar(&b.Workload, "workload", "append",
 		"`type` of requests: append (single records), produce (batches) or read")
-	flags.Var(cli.SizeFlag(&b.Size), "size", "size of each record's value")
+	flags.Var(program.SizeFlag(&b.Size), "size", "size of each record's value")
 	flags.IntVar(&b.Clients, "clients", 64, "`number` of connections")
 	flags.IntVar(&b.Pipeline, "pipeline", 1, "`number` of requests in flight on each connection")
 	flags.Float64Var(&b.Rate, "rate", 0, "`records` per second to append or read (default as many as possible)")
-	flags.Var(cli.DurationFlag(&b.Duration), "duration", "how long to run the benchmark")
+	flags.DurationVar(&b.Duration, "duration", b.Duration, "how long to run the benchmark")
 	cli.CompleteFlag(cmd, "topic", a.TopicNames())
 	return cmd
 }

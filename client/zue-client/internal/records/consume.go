@@ -96,9 +96,9 @@ add --follow, because they hand over partitions only after consume has joined.
 		"read all topics (administrators only); --from and --to then take global offsets")
 	flags.Uint64VarP(&o.from, "from", "o", 0, "start at this `offset` of the partition (default the earliest)")
 	flags.Uint64Var(&o.to, "to", o.to, "stop before this `offset` of the partition")
-	flags.Var(cli.TimeFlag(&o.since), "since",
+	flags.Var(program.TimeFlag(&o.since), "since",
 		"only records with a timestamp at or after this time: 2026-01-05T10:00:00Z, 2026-01-05, or 2h (two hours ago)")
-	flags.Var(cli.TimeFlag(&o.until), "until", "only records with a timestamp before this time")
+	flags.Var(program.TimeFlag(&o.until), "until", "only records with a timestamp before this time")
 	flags.StringP("key", "k", "", "only records with this `key`")
 	flags.String("search", "",
 		"only records with this `text` in the key, the value or a header, ignoring the case of ASCII letters")

@@ -20,6 +20,7 @@ import (
 	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/internal/recordtext"
 	"github.com/zue-log/zue/internal/units"
+	"github.com/zue-log/zue/internal/usertext"
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/storage/batch"
@@ -59,8 +60,10 @@ func (a *app) produceCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "produce <topic>",
 		Short: "Append the lines of standard input, a file or a tombstone",
-		Long: `produce appends each line of standard input to <topic> as a record. The key determines the partition in
-the same way as in Kafka's Java client. Records without a key are spread over the partitions.
+		Long: `produce appends each line of standard input to <topic> as a record, and skips empty lines. The key
+determines the partition in the same way as in Kafka's Java client. Records without a key are spread over the
+partitions. Text from Windows, with CRLF or a byte order mark, gives the same records as other text. To store exact
+bytes, use --file or --json.
 
 A tombstone also goes to each other partition in which its key has a value, unless you name its partition or give
 --expect-offset. produce reads the topic to find these partitions. If you may not read it, all partitions get one.
@@ -103,7 +106,7 @@ it fails, it reports which lines were stored.`,
 		"with --json: ignore the partition numbers in the input, and partition by key")
 	flags.Uint64Var(&o.expectedOffset, "expect-offset", 0, "append only if the first record would get this `offset`")
 	flags.StringP("compression", "z", "none", "compression `codec`: none, gzip, snappy, lz4 or zstd")
-	flags.Var(cli.SizeFlag(&o.batchBytes), "batch-bytes",
+	flags.Var(program.SizeFlag(&o.batchBytes), "batch-bytes",
 		"maximum size of the records in one request (default 1MB, or the topic's max.message.bytes if that is less)")
 	addSchemaFlags(cmd, "key", &o.encoding.Key)
 	addSchemaFlags(cmd, "value", &o.encoding.Value)
@@ -281,6 +284,9 @@ func (o *produceOptions) readValue(stdin io.Reader) ([]byte, error) {
 		defer file.Close()
 		input = file
 	}
+	if o.encoding.Value.Subject != "" { // the file is a text with JSON, and not the very bytes to store
+		input = usertext.NewReader(input)
+	}
 	value, err := io.ReadAll(io.LimitReader(input, wire.MaxBatchBody))
 	if len(value) == wire.MaxBatchBody {
 		return nil, fmt.Errorf("%s: %w", o.file, errTooLarge)
@@ -299,7 +305,8 @@ func (p *producer) addLine(ctx context.Context, f *filler, line []byte, size int
 		Record:    client.Record{Timestamp: f.now, Key: o.key, Value: line, Headers: o.headers},
 	}
 	switch {
-	case o.linesAreJSON() && len(bytes.TrimSpace(line)) == 0:
+	case len(line) == 0, o.linesAreJSON() && len(bytes.TrimSpace(line)) == 0:
+		p.emptyLines++
 		return nil
 	case o.json:
 		if r, err = o.encoding.ParseJSON(line, f.now); err != nil {

@@ -156,6 +156,7 @@ type producer struct {
 	warnedOfMismatch bool // a line names another partition than its key would get
 	warnedOfMissing  bool // a line names a partition that the topic does not have
 	usesSchemas      bool // a key or value was encoded
+	emptyLines       int  // skipped so far
 
 	records, inputBytes atomic.Uint64 // stored so far
 
@@ -231,6 +232,9 @@ func (p *producer) run(ctx context.Context) error {
 	}
 	err = cmp.Or(<-sendErr, err)
 	stopProgress()
+	if p.emptyLines > 0 {
+		p.app.Warn("skipped %s", units.Count(p.emptyLines, "empty line"))
+	}
 	return p.report(err)
 }
 

@@ -3,7 +3,6 @@ package records
 import (
 	"context"
 	"fmt"
-	"strconv"
 
 	"github.com/spf13/cobra"
 
@@ -11,6 +10,7 @@ import (
 	"github.com/zue-log/zue/client/zue-client/internal/cli"
 	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/internal/recordtext"
+	"github.com/zue-log/zue/internal/units"
 )
 
 func (a *app) readCommand() *cobra.Command {
@@ -28,7 +28,7 @@ To print many records, or their timestamps and headers, use "zue-client consume"
 		Args:    cli.WantArgs("host", "port", "offset"),
 		PreRunE: func(cmd *cobra.Command, _ []string) error { return cli.Exclusive(cmd, "raw", "json") },
 		RunE: a.OnAddress(func(cmd *cobra.Command, s cli.Server, args []string) error {
-			offset, err := strconv.ParseUint(args[0], 10, 64)
+			offset, err := units.ParseInteger[uint64](args[0])
 			if err != nil {
 				return program.Usagef("offset %q: must be a number, 0 or more", args[0])
 			}

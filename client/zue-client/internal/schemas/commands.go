@@ -3,13 +3,13 @@ package schemas
 
 import (
 	"context"
-	"strconv"
 
 	"github.com/spf13/cobra"
 
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/client/zue-client/internal/cli"
 	"github.com/zue-log/zue/internal/program"
+	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/net/api"
 )
 
@@ -62,11 +62,11 @@ func parseVersion(text string) (int32, error) {
 	if text == "latest" {
 		return api.LatestVersion, nil
 	}
-	version, err := strconv.ParseInt(text, 10, 32)
+	version, err := units.ParseInteger[int32](text)
 	if err != nil || version < 1 {
 		return 0, program.Usagef("version %q: must be a positive number, or latest", text)
 	}
-	return int32(version), nil
+	return version, nil
 }
 
 // subjectNames returns a shell completer for the names of subjects.

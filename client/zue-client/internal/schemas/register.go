@@ -15,6 +15,7 @@ import (
 	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/internal/schema/format"
 	"github.com/zue-log/zue/internal/units"
+	"github.com/zue-log/zue/internal/usertext"
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 )
@@ -162,12 +163,16 @@ func (a *app) readSchema(ctx context.Context, path string) (string, error) {
 		defer file.Close()
 		input = file
 	}
-	text, err := io.ReadAll(io.LimitReader(program.Interruptible(ctx, input), format.MaxSchemaBytes+1))
+	input = usertext.NewReader(program.Interruptible(ctx, input))
+	text, err := io.ReadAll(io.LimitReader(input, format.MaxSchemaBytes+1))
 	if err != nil {
 		return "", fmt.Errorf("read the schema: %w", err)
 	}
 	if len(text) > format.MaxSchemaBytes {
 		return "", fmt.Errorf("read the schema: it is larger than the limit of %s", units.Size(format.MaxSchemaBytes))
+	}
+	if err := usertext.CheckUTF8(text); err != nil {
+		return "", fmt.Errorf("%s: %w", path, err)
 	}
 	return string(text), nil
 }

@@ -31,7 +31,7 @@ type importFlags struct {
 	source          kafkaSource
 	registry        registrySource
 	topics, exclude string
-	rate            int
+	rate            int64
 }
 
 func (a *app) importCommand() *cobra.Command {
@@ -57,7 +57,8 @@ func (f *importFlags) addSelection(cmd *cobra.Command) {
 }
 
 func (f *importFlags) addRate(cmd *cobra.Command) {
-	cmd.Flags().Var(cli.SizeFlag(&f.rate), "rate", "maximum bytes per second to read from the source; 0 means no limit")
+	cmd.Flags().Var(program.RateFlag(&f.rate), "rate",
+		"maximum bytes per second to read from the source; 0 means no limit")
 }
 
 func addSkipGroup(cmd *cobra.Command, groups *[]string) {
@@ -131,7 +132,7 @@ func (a *app) withImporter(
 // importOptions returns the options for an importer, without its clients.
 func (a *app) importOptions(f *importFlags) (o importer.Options, err error) {
 	o = importer.Options{
-		BytesPerSecond: f.rate,
+		BytesPerSecond: int(f.rate),
 		Timeout:        a.Timeout,
 		Warn:           func(message string) { a.Warn("%s", message) },
 	}
@@ -294,7 +295,7 @@ copied, and lists what it could not check. It needs no flags for the source, and
 		Example: `  zue-client import finish --from kafka1:9092
   zue-client import finish --without-source`,
 	}
-	cmd.Flags().Var(cli.DurationFlag(&o.Quiet), "quiet-for", "require that the source gets no records for this long")
+	cmd.Flags().DurationVar(&o.Quiet, "quiet-for", o.Quiet, "require that the source gets no records for this long")
 	cmd.Flags().BoolVar(&o.SkipComparison, "skip-comparison", false, "compare only the last record of each partition")
 	cmd.Flags().BoolVar(&o.AllowMembers, "allow-members", false,
 		"also copy groups that still consume from the source; they can get records twice")

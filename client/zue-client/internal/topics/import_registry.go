@@ -4,7 +4,6 @@ import (
 	"context"
 	"net/http"
 	"net/url"
-	"os"
 	"strings"
 
 	"github.com/spf13/pflag"
@@ -14,6 +13,7 @@ import (
 	"github.com/zue-log/zue/client/internal/importer"
 	"github.com/zue-log/zue/client/zue-client/internal/cli"
 	"github.com/zue-log/zue/internal/program"
+	"github.com/zue-log/zue/internal/usertext"
 	"github.com/zue-log/zue/net/api"
 )
 
@@ -84,7 +84,7 @@ func (s *registrySource) configure(ctx context.Context, o *importer.Options, tra
 	if s.tokenFile != "" {
 		// The file is read for each request, because an import can outlast a token.
 		options = append(options, sr.PreReq(func(r *http.Request) error {
-			token, err := os.ReadFile(program.FromCaller(s.tokenFile))
+			token, err := usertext.ReadFile(program.FromCaller(s.tokenFile))
 			r.Header.Set("Authorization", "Bearer "+strings.TrimSpace(string(token)))
 			return err
 		}))

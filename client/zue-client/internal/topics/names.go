@@ -34,11 +34,15 @@ func (a *app) changeTopics(ctx context.Context, s cli.Server, t topicNames, prog
 	}
 	defer c.Close()
 	step := func(names []string) error { return applyChange(a.Limit(ctx), c, names) }
+	ending := "\n"
+	if len(t.settings) > 0 {
+		ending = ": " + cli.FormatSettings(t.settings) + "\n"
+	}
 	if t.name != nil {
 		if err := step([]string{*t.name}); err != nil {
 			return err
 		}
-		return a.printChanged(fmt.Sprintf("%s topic %s\n", pastVerb, *t.name), pastVerb, 1, nil)
+		return a.printChanged(pastVerb+" topic "+*t.name+ending, pastVerb, 1, nil)
 	}
 	var lines, bytes atomic.Uint64
 	stopProgress := a.StartProgress(progressVerb, "topics", &lines, &bytes)
@@ -48,8 +52,7 @@ func (a *app) changeTopics(ctx context.Context, s cli.Server, t topicNames, prog
 		bytes.Add(uint64(b))
 	})
 	stopProgress()
-	printErr := a.printChanged(fmt.Sprintf("%s %s\n", pastVerb, units.Count(changed, "topic")),
-		pastVerb, changed, refused)
+	printErr := a.printChanged(pastVerb+" "+units.Count(changed, "topic")+ending, pastVerb, changed, refused)
 	if err == nil {
 		err = printErr
 	}

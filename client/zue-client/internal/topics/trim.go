@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"strconv"
 
 	"github.com/spf13/cobra"
 
@@ -47,7 +46,7 @@ Offsets do not change: the next record gets the same offset as it would have wit
 		RunE: a.OnServer(func(cmd *cobra.Command, s cli.Server, args []string) (err error) {
 			o.selection.Topic = args[0]
 			o.toEnd = before == "end"
-			o.beforeOffset, err = strconv.ParseUint(before, 10, 64)
+			o.beforeOffset, err = units.ParseInteger[uint64](before)
 			switch {
 			case before == "":
 				return program.Usagef("missing: --before")

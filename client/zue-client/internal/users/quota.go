@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -59,19 +60,26 @@ func (a *app) changeQuotas(cmd *cobra.Command, s cli.Server, args []string) erro
 		return program.Usagef("name user:<name>, client:<id> or prefix:<prefix> first, and then the quotas")
 	}
 	var changes api.QuotaChanges
+	var understood []string
 	for _, arg := range args {
 		name, value, hasValue := strings.Cut(arg, "=")
-		n, err := units.ParseSize(strings.TrimSuffix(value, "/s"))
-		q := api.Quota{QuotaEntity: entity, Name: api.QuotaName(name), Value: int64(n)}
+		q := api.Quota{QuotaEntity: entity, Name: api.QuotaName(name)}
+		number, err := units.ParseSetting(name, value)
+		q.Value, _ = strconv.ParseInt(number, 10, 64) // 0 after an error
 		switch {
 		case !slices.Contains(quotaNames, q.Name):
 			return program.Usagef("%s: the quota must be one of %v", arg, quotaNames)
-		case cmd.Name() == "set" && (err != nil || n == 0):
+		case cmd.Name() == "set" && hasValue && err != nil:
+			return program.Usagef("%s: %w", arg, err)
+		case cmd.Name() == "set" && q.Value <= 0:
 			return program.Usagef("%s: needs a positive value, such as =100 or =10MiB", arg)
 		case cmd.Name() == "unset" && hasValue:
 			return program.Usagef("%s: must be only the name of the quota", arg)
+		case hasValue:
+			name += "=" + units.Setting(name, number)
 		}
 		changes.Quotas = append(changes.Quotas, q)
+		understood = append(understood, name)
 	}
 	return a.WithClient(cmd.Context(), s, client.Options{}, func(ctx context.Context, c *client.Client) error {
 		if cmd.Name() == "unset" {
@@ -83,7 +91,7 @@ func (a *app) changeQuotas(cmd *cobra.Command, s cli.Server, args []string) erro
 		if cmd.Name() == "set" {
 			a.warnOfMistakes(ctx, c, changes.Quotas)
 		}
-		return a.Print(fmt.Sprintf("%s %s for %s\n", cmd.Name(), strings.Join(args, " "), entity), changes)
+		return a.Print(fmt.Sprintf("%s %s for %s\n", cmd.Name(), strings.Join(understood, " "), entity), changes)
 	})
 }
 

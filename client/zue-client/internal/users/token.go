@@ -81,7 +81,7 @@ so that a script can capture it. The server stores only a hash, so it cannot sho
 			return a.createToken(ctx, c, user, o)
 		}, err
 	})
-	cmd.Flags().Var(cli.DurationFlag(&lifetime), "expires", "let the token expire after this long, such as 720h")
+	cmd.Flags().DurationVar(&lifetime, "expires", 0, "let the token expire after this long, such as 720h")
 	cmd.Flags().Lookup("expires").DefValue = "never"
 	cmd.Flags().StringArrayVar(&o.Roles, "role", nil, "limit the token to what this `role` allows; can be repeated")
 	cmd.Flags().StringVar(&o.Label, "label", "", "`text` that reminds you of the token's purpose")
@@ -106,12 +106,14 @@ func (a *app) createToken(ctx context.Context, c *client.Client, user string, o 
 		return err
 	}
 	result := map[string]string{"token": token, "id": id, "user": user}
+	until := ""
 	if !o.Expires.IsZero() {
 		result["expires"] = tokenTime(&o.Expires)
+		until = ", valid until " + result["expires"]
 	}
 	if !a.JSON {
-		fmt.Fprintf(a.Stderr, "created token %s for %s\nhint: store the token now: it cannot be shown again\n",
-			id, cli.Printable(user))
+		fmt.Fprintf(a.Stderr, "created token %s for %s%s\nhint: store the token now: it cannot be shown again\n",
+			id, cli.Printable(user), until)
 	}
 	return a.Print(token+"\n", result)
 }

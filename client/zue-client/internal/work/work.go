@@ -92,7 +92,7 @@ group, see "zue-client group alter --help".`,
 	flags.Lookup("count").DefValue = "0" // not shown in the help
 	flags.BoolVar(&o.untilEmpty, "until-empty", false,
 		"exit when all commands have finished and the group has no record left to deliver or retry")
-	flags.Var(cli.DurationFlag(&o.giveUpAfter), "give-up-after",
+	flags.DurationVar(&o.giveUpAfter, "give-up-after", o.giveUpAfter,
 		"with --until-empty: exit with an error if records keep failing, and none succeeds, for this `duration`")
 	flags.BoolVar(&o.countAll, "count-all-failures", false,
 		"count every failure towards the delivery limit, even if the command fails for all records")

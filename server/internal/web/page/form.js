@@ -1,6 +1,6 @@
 // Dialogs and forms.
 
-import { explain, Problem } from "./api.js";
+import { explain, get, Problem } from "./api.js";
 import { $, button, el, patch, template } from "./dom.js";
 import { notify } from "./view.js";
 
@@ -91,6 +91,32 @@ export function parsePairs(text) {
     if (equals < 0) throw new Problem({ detail: `"${line}": must have the form name=value` });
     return [line.slice(0, equals), line.slice(equals + 1)];
   });
+}
+
+/**
+ * understand asks the server how it reads the value of a setting or a quota, so that the console needs no parser.
+ * @param {string} name
+ * @param {string} text
+ * @returns {Promise<{value: string, text: string}>} the value in milliseconds or bytes, and with a unit
+ */
+export async function understand(name, text) {
+  return text.trim() === "" ? { value: "", text: "" } : get("value", { name, text }, new AbortController().signal);
+}
+
+/**
+ * showPreview keeps a form's output element up to date with what describe returns for its fields, or with its Problem.
+ * @param {HTMLFormElement} form
+ * @param {() => Promise<string>} describe
+ */
+export function showPreview(form, describe) {
+  let edits = 0;
+  const update = async () => {
+    const edit = ++edits;
+    const text = await describe().catch((error) => el("span", { class: "bad" }, explain(error)));
+    if (edit === edits) patch($("output", form), text);
+  };
+  form.addEventListener("input", update);
+  update();
 }
 
 export const optionalNumber = (input) => (input.value === "" ? undefined : input.valueAsNumber);

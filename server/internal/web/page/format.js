@@ -39,22 +39,6 @@ export function period(ms) {
   return ms % size === 0 ? count(ms / size, unit) : `about ${(ms / size).toFixed(1)} ${unit}s`;
 }
 
-const factors = {
-  milliseconds: { ms: 1, s: 1e3, m: 60e3, min: 60e3, h: 3600e3, d: 86400e3, w: 7 * 86400e3, ...millisPer },
-  bytes: { b: 1, kb: 1e3, mb: 1e6, gb: 1e9, tb: 1e12, kib: 2 ** 10, mib: 2 ** 20, gib: 2 ** 30, tib: 2 ** 40 },
-};
-
-// inBaseUnit converts a text such as "7 days" or "1.5 GiB" to a number of milliseconds or bytes, as a text. It returns any other text
-// unchanged, so that large numbers keep their digits, and the server explains what is wrong with the rest.
-export function inBaseUnit(text, unit) {
-  // Times keep their case, because "1M" may be meant as a month.
-  const normalized = unit === "bytes" ? text.trim().toLowerCase() : text.trim();
-  const [, amount, suffix] = normalized.match(/^(\d+(?:\.\d+)?) ?([a-z]+)$/) ?? [];
-  const factor = factors[unit]?.[suffix] ?? factors[unit]?.[suffix?.replace(/s$/, "")];
-  const result = Math.round(amount * factor);
-  return Number.isSafeInteger(result) ? String(result) : text.trim();
-}
-
 export const latency = (micros) => (micros < 10000 ? (micros / 1000).toFixed(1) : Math.round(micros / 1000)) + " ms";
 
 // localTime returns a date in the browser's zone, as 2026-01-05T11:00:00.000.

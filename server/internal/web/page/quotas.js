@@ -1,18 +1,18 @@
 // The quotas of users, client ids and prefixes of topics.
 
 import { change, Problem } from "./api.js";
-import { $, badge, bar, button, el, emptyState, heading, patch, rowButton } from "./dom.js";
-import { openConfirmation, openForm } from "./form.js";
-import { bytes, bytesPerSecond, exact, inBaseUnit } from "./format.js";
+import { badge, bar, button, el, emptyState, heading, rowButton } from "./dom.js";
+import { openConfirmation, openForm, showPreview, understand } from "./form.js";
+import { bytes, bytesPerSecond, exact } from "./format.js";
 import { health } from "./health.js";
 import { noUsers } from "./principals.js";
 import { List } from "./table.js";
 import { notify } from "./view.js";
 
 const kinds = {
-  producer_byte_rate: { title: "Writes", format: bytesPerSecond, unit: "bytes", example: "10 MiB" },
-  consumer_byte_rate: { title: "Reads", format: bytesPerSecond, unit: "bytes", example: "10 MiB" },
-  stored_bytes: { title: "Stored bytes", format: bytes, unit: "bytes", example: "100 GiB", forPrefix: true },
+  producer_byte_rate: { title: "Writes", format: bytesPerSecond, example: "10 MiB" },
+  consumer_byte_rate: { title: "Reads", format: bytesPerSecond, example: "10 MiB" },
+  stored_bytes: { title: "Stored bytes", format: bytes, example: "100 GiB", forPrefix: true },
   partitions: { title: "Partitions", format: exact, example: "500", forPrefix: true },
 };
 
@@ -59,21 +59,24 @@ const setQuota = ({ name, user, client_id, prefix }, value) => change("POST", "q
 // openQuota changes the limit of a quota or, without one, asks for a new quota.
 function openQuota(view, existing) {
   const form = openForm("quota-form", async () => {
-    if (!(limit() > 0)) throw new Problem({ detail: `"${fields.value.value}": must be a positive amount, such as ${kind().example}` });
+    const value = await limit();
     const typed = (name) => (fields[name].matches(":enabled") && fields[name].value.trim()) || undefined;
     const quota = existing ?? { name: fields.quota.value, user: typed("user"), client_id: typed("client_id"), prefix: typed("prefix") };
-    await setQuota(quota, limit());
-    notify(`Limited the ${describe(quota)} to ${kind().format(limit())}.`);
+    await setQuota(quota, value);
+    notify(`Limited the ${describe(quota)} to ${kind().format(value)}.`);
     view.refresh();
   });
   const fields = form.elements;
   const kind = () => kinds[fields.quota.value];
-  const limit = () => Number(inBaseUnit(fields.value.value.replace(/\/s$/, ""), kind().unit));
+  const limit = async () => {
+    const value = Number((await understand(fields.quota.value, fields.value.value)).value);
+    if (value > 0) return value;
+    throw new Problem({ detail: `"${fields.value.value}": must be a positive amount, such as ${kind().example}` });
+  };
   form.oninput = () => {
     fields.client.disabled = Boolean(kind().forPrefix);
     fields.topics.disabled = !kind().forPrefix;
     fields.value.placeholder = kind().example;
-    patch($("output", form), limit() > 0 && `The limit will be ${kind().format(limit())}.`);
   };
   if (existing) {
     Object.assign(fields.quota, { value: existing.name, disabled: true });
@@ -83,6 +86,7 @@ function openQuota(view, existing) {
     fields.value.select();
   }
   form.oninput();
+  showPreview(form, async () => fields.value.value && `The limit will be ${kind().format(await limit())}.`);
 }
 
 function confirmRemoval(view, quota) {

@@ -1,8 +1,8 @@
 // The settings of a topic or a group. The server explains each one, with the texts of Zue's reference.
 
 import { $, badge, code, el, patch, quiet, rowButton } from "./dom.js";
-import { openForm } from "./form.js";
-import { bytes, inBaseUnit, period } from "./format.js";
+import { openForm, showPreview, understand } from "./form.js";
+import { bytes, period } from "./format.js";
 import { List } from "./table.js";
 import { notify } from "./view.js";
 
@@ -37,19 +37,19 @@ function valueOf(setting, value) {
 
 function openSetting(view, setting, save) {
   const form = openForm("setting-form", async (_, pressed) => {
-    await save({ [setting.name]: pressed === "default" ? null : typed() });
-    notify(`Changed ${setting.name}.`);
+    const value = pressed === "default" ? null : await typed();
+    await save({ [setting.name]: value });
+    notify(`Changed ${setting.name} to ${valueOf(setting, value ?? setting.default)}.`);
     view.refresh();
   });
   const input = form.elements.value;
-  const typed = () => inBaseUnit(input.value, setting.unit);
+  const typed = async () => (await understand(setting.name, input.value)).value;
   const example = { milliseconds: " You can write a unit, as in 7d or 30min.", bytes: " You can write a unit, as in 10 GiB." };
   const allowed = setting.values && ` The value must be ${setting.values}.`;
   patch($(".doc", form), setting.doc, allowed, example[setting.unit]);
   $(".subject", form).textContent = setting.name;
   $("#removes", form).hidden = !removesRecords(setting);
-  input.oninput = () => patch($("output", form), `New value: ${valueOf(setting, typed())}. Default: ${valueOf(setting, setting.default)}.`);
   input.value = setting.value;
-  input.oninput();
+  showPreview(form, async () => `New value: ${valueOf(setting, await typed())}. Default: ${valueOf(setting, setting.default)}.`);
   input.select();
 }

@@ -2,7 +2,7 @@
 
 import { change, Problem } from "./api.js";
 import { badge, button, el, emptyState, heading, link, quiet } from "./dom.js";
-import { openForm, optionalNumber, parsePairs } from "./form.js";
+import { openForm, optionalNumber, parsePairs, showPreview, understand } from "./form.js";
 import { bytes, number, period } from "./format.js";
 import { rate } from "./health.js";
 import { welcome } from "./snippets.js";
@@ -46,7 +46,7 @@ export function topicsView(view) {
   const empty = emptyState("There is no topic that you may see", "Create one, or ask an administrator for a permission on a topic.");
   const list = new List(view, { noun: "topic", columns, key: (t) => t.name, tools, empty });
   const guide = welcome(view);
-  const createButton = button("Create a topic", () => openForm("create-form", create), "primary change");
+  const createButton = button("Create a topic", openCreate, "primary change");
   createButton.hidden = true;
   const show = ({ topics, count, may_create }) => {
     createButton.hidden = !may_create;
@@ -60,9 +60,21 @@ export function topicsView(view) {
   ];
 }
 
+/** @type {(fields: HTMLFormControlsCollection) => string[][]} */
+const typedSettings = (fields) => parsePairs(fields.settings.value).map((pair) => pair.map((text) => text.trim()));
+
+function openCreate() {
+  const form = openForm("create-form", create);
+  showPreview(form, async () => {
+    const lines = [];
+    for (const [name, text] of typedSettings(form.elements)) lines.push(`${name}=${(await understand(name, text)).text}`);
+    return lines.length > 0 ? `The topic will have ${lines.join(" ")}` : "";
+  });
+}
+
 async function create(fields) {
   const name = fields.topic.value.trim();
-  const pairs = parsePairs(fields.settings.value).map((pair) => pair.map((text) => text.trim()));
+  const pairs = typedSettings(fields);
   const settings = Object.fromEntries(pairs);
   if (Object.keys(settings).length < pairs.length) throw new Problem({ detail: "a setting is on two lines: remove one of them" });
   await change("POST", "topics", { name, partitions: optionalNumber(fields.partitions), settings });

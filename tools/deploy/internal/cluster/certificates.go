@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/zue-log/zue/internal/pki"
+	"github.com/zue-log/zue/internal/usertext"
 )
 
 const (
@@ -44,14 +45,14 @@ func NewCA(dir string) error {
 // ca holds the trusted CA certificates.
 func (n *node) certificate(dir string, ca []byte) ([]byte, error) {
 	name := filepath.Join(dir, fmt.Sprintf("node-%d", n.ID))
-	cert, err := os.ReadFile(name + ".pem")
+	cert, err := usertext.ReadFile(name + ".pem")
 	if errors.Is(err, fs.ErrNotExist) {
 		if cert, err = n.issue(filepath.Join(dir, caKeyName), ca); err != nil {
 			return nil, fmt.Errorf("%s.pem does not exist, and zue-deploy cannot issue a certificate: %w", name, err)
 		}
 		return cert, nil
 	}
-	key, keyErr := os.ReadFile(name + ".key")
+	key, keyErr := usertext.ReadFile(name + ".key")
 	if err = errors.Join(err, keyErr); err != nil {
 		return nil, err
 	}
@@ -66,7 +67,7 @@ func (n *node) certificate(dir string, ca []byte) ([]byte, error) {
 // keyFile has the private key of the CA that signs. If the node already has a certificate from that CA with at least
 // half a year left, issue returns it unchanged.
 func (n *node) issue(keyFile string, ca []byte) ([]byte, error) {
-	key, err := os.ReadFile(keyFile)
+	key, err := usertext.ReadFile(keyFile)
 	if err != nil {
 		return nil, err
 	}

@@ -68,7 +68,7 @@ func (c *Cluster) collectNode(ctx context.Context, n *node, a *archive) {
 		content, err := n.machine.ReadFile(file)
 		add(path.Base(file), string(content), err)
 	}
-	out, err = n.journal(ctx, collectedLines, "")
+	out, err = n.journal(ctx, collectedLines, time.Time{})
 	add("log.txt", out, err)
 	out, err = n.get(ctx, "/status")
 	add("status.json", out, err)

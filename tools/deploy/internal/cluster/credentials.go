@@ -14,7 +14,9 @@ import (
 	"slices"
 	"strings"
 	"time"
+	"unicode/utf8"
 
+	"github.com/zue-log/zue/internal/usertext"
 	"github.com/zue-log/zue/net/api"
 )
 
@@ -46,12 +48,8 @@ func (cr credentials) files() []file {
 
 // secrets parses a cluster secret file, which has one secret per line. A node authenticates itself with the first
 // secret, and accepts any of them from its peers.
-func secrets(file []byte) (all []string) {
-	for line := range strings.Lines(string(file)) {
-		if line = strings.TrimSpace(line); line != "" {
-			all = append(all, line)
-		}
-	}
+func secrets(file []byte) []string {
+	all, _ := usertext.Secrets(file)
 	return all
 }
 
@@ -118,7 +116,7 @@ func (c *Cluster) planCredentials() (err error) {
 		return err
 	}
 	if c.inv.TLS != "" {
-		if common.ca, err = os.ReadFile(filepath.Join(c.inv.TLS, caName)); err != nil {
+		if common.ca, err = usertext.ReadFile(filepath.Join(c.inv.TLS, caName)); err != nil {
 			return fmt.Errorf("read the CA certificate: %w; \"zue-deploy init --tls\" creates one", err)
 		} else if bytes.Contains(common.ca, []byte("PRIVATE KEY")) {
 			return fmt.Errorf("%s has a private key, which must not be copied to the machines: move it to %s",
@@ -224,6 +222,10 @@ func (v *view) pendingReload(n *node) string {
 	for _, secret := range secrets(n.installed.secret) {
 		names = append(names, api.KeyUser(secret))
 	}
+	olderNames := names // an older server takes a byte order mark for a part of the first secret
+	if _, marked := usertext.Secrets(n.installed.secret); marked != "" {
+		olderNames = append([]string{api.KeyUser(marked)}, names[1:]...)
+	}
 	for _, one := range v.Nodes {
 		switch st := one.Status; {
 		case st == nil || len(v.Nodes) > 1 && one.ID != uint16(n.ID):
@@ -231,7 +233,8 @@ func (v *view) pendingReload(n *node) string {
 		case st.Security.TLS == "":
 			// Only an old server reports no TLS mode at all.
 			return fmt.Sprintf("%v cannot reload files: upgrade it", n)
-		case !n.installed.hasShortSecret() && !slices.Equal(st.Security.Secrets, names):
+		case !n.installed.hasShortSecret() && !slices.Equal(st.Security.Secrets, names) &&
+			!slices.Equal(st.Security.Secrets, olderNames):
 			return fmt.Sprintf("%v has not loaded its secrets", n)
 		case n.installed.tls != tlsOff && !st.Security.CertificateExpires.Equal(expiry(n.installed.cert)):
 			return fmt.Sprintf("%v has not loaded its certificate", n)
@@ -272,6 +275,9 @@ func (c *Cluster) ChangeSecret(ctx context.Context) error {
 	}
 	// The file has one secret per line. A node authenticates itself with the first one, and accepts all of them.
 	old, next := strings.Join(secrets(c.nodes[0].desired.secret), "\n")+"\n", NewSecret()
+	if _, marked := usertext.Secrets(c.nodes[0].desired.secret); marked != "" && utf8.ValidString(marked) {
+		old = marked + "\n" + old // below format level 4, the nodes present the secret with its byte order mark
+	}
 	for _, step := range []struct{ secret, result string }{
 		{old + next, "accept the new secret"}, {next + old, "use the new secret"}, {next, "refuse the old secret"},
 	} {

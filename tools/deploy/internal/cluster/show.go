@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"time"
 )
 
 // Status reports the state of each machine as an event, and returns the output of "zue-client status", as text or JSON.
@@ -39,13 +40,13 @@ type logLine struct {
 	text string
 }
 
-// Logs writes the latest journal lines of all servers to w, merged by time and prefixed with their node ids. sinceTime
-// is a time for journalctl, such as "10 min ago", or "". If w is nil, Logs passes each line to Options.Report instead.
-func (c *Cluster) Logs(ctx context.Context, w io.Writer, lines int, sinceTime string) error {
+// Logs writes the latest journal lines of all servers to w, merged by time and prefixed with their node ids. since
+// may be zero. If w is nil, Logs passes each line to Options.Report instead.
+func (c *Cluster) Logs(ctx context.Context, w io.Writer, lines int, since time.Time) error {
 	var mu sync.Mutex
 	var all []logLine
 	err := c.each(c.choose(reachable), func(n *node) error {
-		out, err := n.journal(ctx, lines, sinceTime)
+		out, err := n.journal(ctx, lines, since)
 		mu.Lock()
 		defer mu.Unlock()
 		time := ""
@@ -75,13 +76,13 @@ func (c *Cluster) Logs(ctx context.Context, w io.Writer, lines int, sinceTime st
 	return errors.Join(err, c.unreachable(), buffered.Flush())
 }
 
-// journal returns the last lines of the server's systemd journal. sinceTime is optional, for example "10 min ago".
-func (n *node) journal(ctx context.Context, lines int, sinceTime string) (string, error) {
+// journal returns the last lines of the server's systemd journal. since may be zero.
+func (n *node) journal(ctx context.Context, lines int, since time.Time) (string, error) {
 	args := []string{
 		"journalctl", "-u", service, "-q", "--no-pager", "--utc", "-o", "short-iso-precise", "-n", fmt.Sprint(lines),
 	}
-	if sinceTime != "" {
-		args = append(args, "--since", sinceTime)
+	if !since.IsZero() {
+		args = append(args, "--since", fmt.Sprint("@", since.Unix()))
 	}
 	return n.machine.Run(ctx, args...)
 }

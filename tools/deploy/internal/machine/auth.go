@@ -16,6 +16,8 @@ import (
 	"golang.org/x/crypto/ssh"
 	"golang.org/x/crypto/ssh/agent"
 	"golang.org/x/crypto/ssh/knownhosts"
+
+	"github.com/zue-log/zue/internal/usertext"
 )
 
 const (
@@ -41,7 +43,7 @@ func NewAuth() (*Auth, error) {
 	a := &Auth{}
 	for _, name := range []string{"id_ed25519", "id_ecdsa", "id_rsa"} {
 		path := filepath.Join(home, ".ssh", name)
-		key, err := os.ReadFile(path)
+		key, err := usertext.ReadFile(path)
 		if errors.Is(err, fs.ErrNotExist) {
 			continue
 		} else if err != nil {

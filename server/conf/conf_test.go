@@ -8,8 +8,8 @@ import (
 )
 
 func TestParse(t *testing.T) {
-	c, err := Parse("f", []byte("\ufeff# a cluster\nnode 1 192.168.1.10 9001 leader\r\n\tnode  2 [::1]\t9002 follower # two\nnode 3 c.example 9003 follower\n\n"+
-		"quorum 3\ntimeout 500\nmax_lag 10\nheartbeat 200\nelection static\nelection_timeout 300"))
+	c, err := Parse("f", []byte("# a cluster\nnode 1 192.168.1.10 9001 leader\r\n\tnode  2 [::1]\t9002 follower # two\nnode 3 c.example 9003 follower\n\n"+
+		"quorum 3\ntimeout 0.5 s\nmax_lag 10\nheartbeat 200\nelection static\nelection_timeout 300"))
 	require.NoError(t, err)
 	require.Equal(t, Conf{
 		Nodes:  []Node{{1, "192.168.1.10", 9001, true}, {2, "::1", 9002, false}, {3, "c.example", 9003, false}},
@@ -50,12 +50,12 @@ f:2: node: must have 4 values, not 3: a number, a host, a port, and leader or fo
 f:3: "what": must be node, quorum, timeout, max_lag, heartbeat, election or election_timeout
 f:4: port "70000": must be a number from 1 to 65535
 f:5: the leader is already on line 4
-f:6: quorum: must have one value, not 0
+f:6: quorum: must have a value
 f:7: quorum "0": must be a number from 1 to 31
 f:8: quorum is already on line 7
-f:9: timeout "-1": must be a number from 1 to 86400000
+f:9: timeout "-1": must be from 1ms to 1d
 f:10: election "maybe": must be auto or static
-f:11: election_timeout "1": must be a number from 50 to 86400000`,
+f:11: election_timeout "1": must be from 50ms to 1d`,
 	} {
 		_, err := Parse("f", []byte(text))
 		require.EqualError(t, err, want)

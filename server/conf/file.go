@@ -4,9 +4,9 @@ import (
 	"errors"
 	"fmt"
 	"iter"
-	"strconv"
 	"strings"
 
+	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/replication/core"
 )
 
@@ -24,7 +24,7 @@ type File struct {
 func (f *File) Lines(text []byte) iter.Seq[[]string] {
 	f.seen = map[string]int{}
 	return func(yield func([]string) bool) {
-		for line := range strings.Lines(strings.TrimPrefix(string(text), "\ufeff")) {
+		for line := range strings.Lines(string(text)) {
 			f.Line++
 			line, _, _ = strings.Cut(line, "#")
 			if words := strings.Fields(line); len(words) > 0 && !yield(words) {
@@ -57,12 +57,17 @@ func (f *File) Once(what string) bool {
 
 // NodeID parses the number of a new node. If it is invalid or taken, NodeID records an error and returns false.
 func (f *File) NodeID(word string) (core.NodeID, bool) {
-	id, err := strconv.ParseUint(word, 10, 64)
-	if err != nil || id < 1 || id > core.MaxNodeID {
-		f.Errorf("node %q: must be a number from 1 to %d", word, core.MaxNodeID)
+	id, err := ParseNodeID(word)
+	if err != nil {
+		f.Errorf("node %q: %v", word, err)
 		return 0, false
 	}
-	return core.NodeID(id), f.Once(fmt.Sprintf("node %d", id))
+	return id, f.Once(fmt.Sprintf("node %d", id))
+}
+
+// ParseNodeID parses the number of a node.
+func ParseNodeID(text string) (core.NodeID, error) {
+	return units.ParseBetween[core.NodeID](text, 1, core.MaxNodeID)
 }
 
 // Err returns all recorded errors, each on a line of the form "path:line: text", or nil if there are none.

@@ -11,15 +11,21 @@
 //	election auto             # or static: only the node marked leader takes appends; default auto
 //	election_timeout 1000     # ms without a leader before a follower campaigns; default 1000
 //
-// Words are separated by spaces and tabs. # starts a comment. Lines may be in any order.
+// A time may have a unit instead, as in 5s. Words are separated by spaces and tabs. # starts a comment.
+// Lines may be in any order.
 package conf
 
 import (
+	"errors"
+	"fmt"
+	"math"
 	"net"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
 
+	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/replication/core"
 )
 
@@ -120,42 +126,48 @@ func (p *parser) parse(words []string) {
 		p.node(values)
 		return
 	}
-	numbers := map[string]struct {
-		min, max uint64
-		set      func(uint64)
-	}{
-		"quorum":    {1, MaxNodes, func(n uint64) { p.conf.Quorum = int(n) }},
-		"timeout":   {1, maxMillis, func(n uint64) { p.conf.Timeout = time.Duration(n) * time.Millisecond }},
-		"max_lag":   {0, 1 << 62, func(n uint64) { p.conf.MaxLag = n }},
-		"heartbeat": {1, maxMillis, func(n uint64) { p.conf.Heartbeat = time.Duration(n) * time.Millisecond }},
-		"election_timeout": {
-			uint64(MinElectionTimeout.Milliseconds()), maxMillis,
-			func(n uint64) { p.conf.ElectionTimeout = time.Duration(n) * time.Millisecond },
-		},
-	}
-	number, ok := numbers[key]
 	switch {
-	case !ok && key != "election":
+	case !slices.Contains([]string{"quorum", "timeout", "max_lag", "heartbeat", "election", "election_timeout"}, key):
 		p.Errorf("%q: must be node, quorum, timeout, max_lag, heartbeat, election or election_timeout", key)
-		return
-	case len(values) != 1:
-		p.Errorf("%s: must have one value, not %d", key, len(values))
-		return
-	case !p.Once(key):
-		return
-	}
-	if key == "election" {
-		if p.conf.Static = values[0] == "static"; !p.conf.Static && values[0] != "auto" {
-			p.Errorf("election %q: must be auto or static", values[0])
+	case len(values) == 0:
+		p.Errorf("%s: must have a value", key)
+	case p.Once(key):
+		value := strings.Join(values, " ") // as in "5 seconds"
+		if err := p.conf.set(key, value); err != nil {
+			p.Errorf("%s %q: %v", key, value, err)
 		}
-		return
 	}
-	n, err := strconv.ParseUint(values[0], 10, 64)
-	if err != nil || n < number.min || n > number.max {
-		p.Errorf("%s %q: must be a number from %d to %d", key, values[0], number.min, number.max)
-		return
+}
+
+// set parses the value of a setting.
+func (c *Conf) set(key, value string) (err error) {
+	switch key {
+	case "quorum":
+		c.Quorum, err = units.ParseBetween(value, 1, MaxNodes)
+	case "max_lag":
+		c.MaxLag, err = units.ParseBetween[uint64](value, 0, 1<<62)
+	case "timeout":
+		c.Timeout, err = parseDuration(value, time.Millisecond)
+	case "heartbeat":
+		c.Heartbeat, err = parseDuration(value, time.Millisecond)
+	case "election_timeout":
+		c.ElectionTimeout, err = parseDuration(value, MinElectionTimeout)
+	case "election":
+		c.Static = value == "static"
+		if !c.Static && value != "auto" {
+			err = errors.New("must be auto or static")
+		}
 	}
-	number.set(n)
+	return err
+}
+
+// parseDuration parses a number of milliseconds, or a duration with a unit.
+func parseDuration(text string, least time.Duration) (time.Duration, error) {
+	millis, err := units.ParseMillis(text)
+	if err == nil && (millis < least.Milliseconds() || millis > maxMillis) {
+		err = fmt.Errorf("must be from %v to 1d", least)
+	}
+	return time.Duration(millis) * time.Millisecond, err
 }
 
 // node parses the words after "node".
@@ -169,11 +181,11 @@ func (p *parser) node(words []string) {
 	if n.Host = strings.Trim(words[1], "[]"); n.Host == "" || strings.ContainsAny(n.Host, "[]/ ") {
 		p.Errorf("host %q: must be a name or an address", words[1])
 	}
-	port, err := strconv.ParseUint(words[2], 10, 16)
-	if err != nil || port < 1 {
-		p.Errorf("port %q: must be a number from 1 to 65535", words[2])
+	port, err := units.ParseBetween[uint16](words[2], 1, math.MaxUint16)
+	if err != nil {
+		p.Errorf("port %q: %v", words[2], err)
 	}
-	n.Port = uint16(port)
+	n.Port = port
 	if err == nil && n.Host != "" {
 		// Once records an error if an earlier line has the same address or, below, is also marked as leader.
 		p.Once("address " + n.Address())
@@ -198,7 +210,7 @@ func (p *parser) check() {
 		p.Errorf("no nodes: add a line such as \"node 1 127.0.0.1 9001 leader\"")
 		return
 	case n > MaxNodes:
-		p.Errorf("%d nodes: must be at most %d", n, MaxNodes)
+		p.Errorf("%s: must be at most %d", units.Count(n, "node"), MaxNodes)
 	}
 	if p.seen["the leader"] == 0 {
 		p.Errorf("no leader: exactly one node must be marked as leader")

@@ -1,0 +1,145 @@
+package program
+
+import (
+	"errors"
+	"fmt"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+
+	"github.com/zue-log/zue/internal/units"
+)
+
+// unitFlag is the value of a flag whose type pflag does not have. It implements pflag.Value.
+type unitFlag[T any] struct {
+	value  *T
+	kind   string
+	parse  func(string) (T, error)
+	format func(T) string
+}
+
+func (f unitFlag[T]) Type() string   { return f.kind }
+func (f unitFlag[T]) String() string { return f.format(*f.value) }
+
+func (f unitFlag[T]) Set(text string) error {
+	value, err := f.parse(text)
+	if err == nil {
+		*f.value = value
+	}
+	return err
+}
+
+// SizeFlag returns a flag for a size such as 16MiB.
+func SizeFlag[N int | int64](bytes *N) pflag.Value {
+	parse := func(text string) (N, error) {
+		n, err := units.ParseSize(text)
+		return N(n), err
+	}
+	return unitFlag[N]{bytes, "size", parse, units.ExactSize[N]}
+}
+
+// RateFlag returns a flag for bytes per second, such as 16MiB or 16MiB/s.
+func RateFlag(bytes *int64) pflag.Value {
+	return unitFlag[int64]{bytes, "size", units.ParseRate, units.ExactSize[int64]}
+}
+
+// TimeFlag returns a flag for a point in time, such as 2026-01-05 or 2h (two hours ago). The help shows no default.
+func TimeFlag(t *time.Time) pflag.Value {
+	parse := func(text string) (time.Time, error) { return units.ParseTime(text, time.Local) }
+	return unitFlag[time.Time]{t, "time", parse, func(time.Time) string { return "" }}
+}
+
+// respellers convert a value of one of pflag's types from Zue's grammar to that of pflag, which for example takes 0150
+// for an octal number, and has no days.
+var respellers = map[string]func(string) (string, error){
+	"int": respell(units.ParseInteger[int]), "int32": respell(units.ParseInteger[int32]),
+	"int64": respell(units.ParseInteger[int64]), "uint16": respell(units.ParseInteger[uint16]),
+	"uint64": respell(units.ParseInteger[uint64]), "duration": respell(units.ParseDuration),
+	"intSlice": respellList, "int32Slice": respellList,
+	"float64": func(text string) (string, error) {
+		if n, err := units.ParseInteger[int64](text); err == nil {
+			return fmt.Sprint(n), nil
+		}
+		if _, err := strconv.ParseFloat(text, 64); err != nil {
+			return "", errors.New("must be a number, such as 1000 or 0.5")
+		}
+		return text, nil
+	},
+	"bool": func(text string) (string, error) {
+		if _, err := strconv.ParseBool(strings.TrimSpace(text)); err != nil {
+			return "", errors.New("must be true or false")
+		}
+		return strings.TrimSpace(text), nil
+	},
+}
+
+func respell[T any](parse func(string) (T, error)) func(string) (string, error) {
+	return func(text string) (string, error) {
+		value, err := parse(text)
+		return fmt.Sprint(value), err
+	}
+}
+
+func respellList(text string) (string, error) {
+	var numbers []string
+	for element := range strings.SplitSeq(text, ",") {
+		n, err := units.ParseInteger[int32](element)
+		if err != nil {
+			return "", errors.New("must be comma-separated numbers")
+		}
+		numbers = append(numbers, fmt.Sprint(n))
+	}
+	return strings.Join(numbers, ","), nil
+}
+
+// respelledFlag is the value of a flag of one of pflag's types, with Zue's grammar.
+type respelledFlag struct{ pflag.Value }
+
+func (f respelledFlag) Set(text string) error {
+	text, err := respellers[f.Type()](text)
+	if err != nil {
+		return err
+	}
+	return f.Value.Set(text)
+}
+
+// UseGrammar makes the flags of cmd and its subcommands read numbers and durations as package units does. [Execute]
+// calls it, so that a new flag cannot have another grammar by mistake.
+func UseGrammar(cmd *cobra.Command) {
+	for _, flags := range []*pflag.FlagSet{cmd.Flags(), cmd.PersistentFlags()} {
+		flags.VisitAll(func(f *pflag.Flag) {
+			if _, done := f.Value.(respelledFlag); done || respellers[f.Value.Type()] == nil {
+				return
+			}
+			f.Value = respelledFlag{f.Value}
+			if d, err := units.ParseDuration(f.DefValue); err == nil && d > 0 {
+				f.DefValue = units.Duration(d)
+			} else if f.DefValue == "0s" || f.DefValue == "[]" {
+				f.DefValue = "" // the help omits it
+			}
+		})
+	}
+	for _, sub := range cmd.Commands() {
+		UseGrammar(sub)
+	}
+}
+
+// FlagError rewords an error of the flag parser about an invalid value, as in "--from x: must be a whole number".
+func FlagError(err error) error {
+	invalid, ok := errors.AsType[*pflag.InvalidValueError](err)
+	if !ok {
+		return err
+	}
+	return fmt.Errorf("%s: %w", FormatFlag(invalid.GetFlag().Name, invalid.GetValue()), invalid.Unwrap())
+}
+
+// FormatFlag returns text such as "--sync bad", for error messages.
+func FormatFlag(flag, value string) string {
+	if value == "" {
+		value = `""`
+	}
+	return "--" + flag + " " + value
+}
