@@ -22,6 +22,7 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 	"github.com/zue-log/zue/storage/vfs"
 	"github.com/zue-log/zue/tests/harness"
+	"github.com/zue-log/zue/tests/harness/spelling"
 )
 
 // failing is a file system whose writes and syncs fail once fail was called.
@@ -189,6 +190,25 @@ func TestClusterSecret(t *testing.T) {
 	secret = "one"
 	n.start()
 	c.whole(1)
+}
+
+// In a new cluster, it does not matter which copies of the secret have a byte order mark.
+func TestClusterSecretWithMark(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 3, func(o *MemberOptions) {
+		saved := spelling.Saved("secret\n")[[]string{1: "clean", 2: "mark", 3: "utf-16le"}[o.Self]]
+		o.SecretFile = writeFile(t, filepath.Join(t.TempDir(), "secret"), string(saved))
+	})
+	c.leader().dial().append("a")
+	c.whole(1)
+	for _, n := range c.nodes {
+		n.stop()
+	}
+	for _, n := range c.nodes {
+		n.start()
+	}
+	c.leader().dial().append("b")
+	c.whole(2)
 }
 
 // If appends are not synced, a node whose machine was restarted keeps its incarnation if it was stopped in order.

@@ -7,6 +7,7 @@ import (
 	"maps"
 	"slices"
 	"time"
+	"unicode/utf8"
 
 	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/net/api"
@@ -131,6 +132,9 @@ func (in *instance) createAdmin(system *broker.Caller) error {
 	}
 	if users, err := system.UserTable(api.PermissionDescribe); err != nil || len(users.List()) > 0 {
 		return err
+	}
+	if !utf8.ValidString(setup.AdminPassword) { // nobody could type it
+		return fmt.Errorf("add user %s: the password is not UTF-8: save its file as UTF-8", setup.Admin)
 	}
 	err := system.ChangeUsers(auth.UserChange{
 		Op:          auth.UserAdd,

@@ -6,6 +6,7 @@ import (
 
 	"github.com/zue-log/zue/client/zue-client/internal/cli"
 	"github.com/zue-log/zue/tests/harness/reference"
+	"github.com/zue-log/zue/tests/harness/spelling"
 )
 
 const flagsHead = `# zue-client reference: producing and consuming
@@ -41,3 +42,5 @@ func TestFlagsInterface(t *testing.T) {
 	t.Parallel()
 	reference.CheckInterface(t, "zue-client", reference.CommandFacts(newRoot(new(cli.App))))
 }
+
+func TestSpellingsInFlags(t *testing.T) { spelling.CheckFlags(t, newRoot(new(cli.App))) }

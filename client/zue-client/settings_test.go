@@ -48,7 +48,7 @@ remote.log.delete.on.disable     false (default)
 		at(t, s, "topic create", "a remote.storage.enable=true"))
 	requireFailure(t, s, `create topic "a": unknown setting "retention"`, at(t, s, "topic create", "a retention=5"))
 	requireFailure(t, s, `the settings were changed, but not the number of partitions: add partitions to topic "orders"`, at(t, s, "topic alter", "orders retention.ms=6 --partitions 1"))
-	require.Equal(t, ok("created 2 topics\n"),
+	require.Equal(t, ok("created 2 topics: retention.bytes=10GiB retention.ms=7d\n"),
 		lines(t, s, "a\nb\n", "topic create", "--stdin", "retention.ms=7d", "retention.bytes=10GiB"))
 	require.Contains(t, at(t, s, "topic describe", "b").stdout,
 		"retention.ms                     7d\nretention.bytes                  10GiB\n")

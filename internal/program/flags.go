@@ -3,9 +3,11 @@ package program
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
+	"unicode"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
@@ -48,7 +50,7 @@ func RateFlag(bytes *int64) pflag.Value {
 
 // TimeFlag returns a flag for a point in time, such as 2026-01-05 or 2h (two hours ago). The help shows no default.
 func TimeFlag(t *time.Time) pflag.Value {
-	parse := func(text string) (time.Time, error) { return units.ParseTime(text, time.Local) }
+	parse := func(text string) (time.Time, error) { return units.ParseTime(text, units.LocalZone()) }
 	return unitFlag[time.Time]{t, "time", parse, func(time.Time) string { return "" }}
 }
 
@@ -68,6 +70,7 @@ var respellers = map[string]func(string) (string, error){
 		}
 		return text, nil
 	},
+	"size": func(text string) (string, error) { return text, nil }, // only for "never"
 	"bool": func(text string) (string, error) {
 		if _, err := strconv.ParseBool(strings.TrimSpace(text)); err != nil {
 			return "", errors.New("must be true or false")
@@ -96,9 +99,24 @@ func respellList(text string) (string, error) {
 }
 
 // respelledFlag is the value of a flag of one of pflag's types, with Zue's grammar.
-type respelledFlag struct{ pflag.Value }
+type respelledFlag struct {
+	pflag.Value
+	hasNever bool // 0 means never
+}
+
+// String prints a duration as in 2h, where pflag prints 2h0m0s.
+func (f respelledFlag) String() string {
+	text := f.Value.String()
+	if d, err := units.ParseDuration(text); err == nil && f.Type() == "duration" && d%time.Millisecond == 0 {
+		return units.Duration(d)
+	}
+	return text
+}
 
 func (f respelledFlag) Set(text string) error {
+	if f.hasNever && slices.Contains([]string{"never", "forever", "-1"}, strings.TrimSpace(text)) {
+		text = "0" // as a topic's settings spell it
+	}
 	text, err := respellers[f.Type()](text)
 	if err != nil {
 		return err
@@ -114,7 +132,8 @@ func UseGrammar(cmd *cobra.Command) {
 			if _, done := f.Value.(respelledFlag); done || respellers[f.Value.Type()] == nil {
 				return
 			}
-			f.Value = respelledFlag{f.Value}
+			hasNever := strings.Contains(f.Usage, "default never") || strings.Contains(f.Usage, "0: never")
+			f.Value = respelledFlag{f.Value, hasNever}
 			if d, err := units.ParseDuration(f.DefValue); err == nil && d > 0 {
 				f.DefValue = units.Duration(d)
 			} else if f.DefValue == "0s" || f.DefValue == "[]" {
@@ -138,8 +157,13 @@ func FlagError(err error) error {
 
 // FormatFlag returns text such as "--sync bad", for error messages.
 func FormatFlag(flag, value string) string {
-	if value == "" {
-		value = `""`
+	return "--" + flag + " " + Visible(value)
+}
+
+// Visible quotes a value that is empty, or has characters that a terminal would hide, such as the CR of a CRLF.
+func Visible(value string) string {
+	if value == "" || strings.ContainsFunc(value, func(r rune) bool { return !unicode.IsPrint(r) }) {
+		return strconv.Quote(value)
 	}
-	return "--" + flag + " " + value
+	return value
 }

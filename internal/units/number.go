@@ -25,6 +25,11 @@ var (
 	term = regexp.MustCompile(`^([\d.,_]+)[\pZ\t]*(\pL*)[\pZ\t]*`)
 	// decimal matches a number with a decimal point.
 	decimal = regexp.MustCompile(`^(\d+\.\d*|\.\d+)$`)
+	// ambiguous matches the numbers whose separator marks decimals in some countries, and thousands in others. A point
+	// counts only if the last digit is 0, which nobody writes after a decimal point, because Zue itself prints 1.234s.
+	ambiguous = regexp.MustCompile(`^(\d*,\d*|[1-9]\d{0,2}\.\d\d0)$`)
+	// bitRate matches the units that mean bits in networks.
+	bitRate = regexp.MustCompile(`[kKMGT]b/s$`)
 
 	sizeUnits = unitTable(map[string]int64{
 		"b byte bytes": 1, "k kb": 1e3, "m mb": 1e6, "g gb": 1e9, "t tb": 1e12, "p pb": 1e15, "e eb": 1e18,
@@ -96,7 +101,11 @@ func ParseSize(text string) (int64, error) {
 
 // ParseRate is like [ParseSize], for bytes per second, which may end in "/s".
 func ParseRate(text string) (int64, error) {
-	return ParseSize(strings.TrimSuffix(strings.TrimSpace(text), "/s"))
+	text = strings.TrimSpace(text)
+	if bitRate.MatchString(text) {
+		return 0, errors.New("a small b can mean bits: write bytes, as in 10MB/s")
+	}
+	return ParseSize(strings.TrimSuffix(text, "/s"))
 }
 
 // ParseDuration parses a duration such as 1h30m, 1.5d or "2 weeks". Each number but 0 needs a unit.
@@ -130,7 +139,8 @@ func parseNanos(text string) (*big.Rat, error) {
 		return new(big.Rat), nil
 	}
 	if calendarUnit.MatchString(text) {
-		return nil, errors.New("months and years have no fixed length: write days, as in 30d, or minutes, as in 30m")
+		return nil, errors.New("months and years have no fixed length, and M can mean months: write days, as in 30d, " +
+			"or minutes, as in 30m")
 	}
 	nanos, _, err := sum(text, timeUnits, errDuration)
 	return nanos, err
@@ -147,11 +157,13 @@ func sum(text string, units map[string]int64, errSyntax error) (total *big.Rat, 
 		}
 		number, factor := parts[1], units[strings.ToLower(parts[2])]
 		switch {
+		case parts[2] == "" && parts[0] == rest:
+			return nil, 0, fmt.Errorf("%w: %s has no unit", errSyntax, number)
 		case factor == 0:
 			return nil, 0, errSyntax
-		case strings.Count(number, ",") == 1 && !strings.Contains(number, "."):
-			return nil, 0, ambiguousComma(text, number)
-		case !integer.MatchString(number) && !decimal.MatchString(number):
+		case ambiguous.MatchString(number):
+			return nil, 0, ambiguityError(text, number)
+		case !integer.MatchString(number) && (!decimal.MatchString(number) || factor == 1):
 			return nil, 0, errSyntax
 		}
 		// The exponent keeps a leading 0 from selecting another base.
@@ -162,13 +174,14 @@ func sum(text string, units map[string]int64, errSyntax error) (total *big.Rat, 
 	return total, terms, nil
 }
 
-// ambiguousComma returns the error for a text in which a number such as "1,5" or "1,500" has a unit.
-func ambiguousComma(text, number string) error {
-	advice := strings.ReplaceAll(text, ",", ".")
-	if integer.MatchString(number) {
-		advice += " or " + strings.ReplaceAll(text, ",", "")
+// ambiguityError returns the error for a text in which a number such as "1,5" or "1.500" has a unit.
+func ambiguityError(text, number string) error {
+	whole, fraction, _ := strings.Cut(strings.ReplaceAll(number, ",", "."), ".")
+	advice := strings.Replace(text, number, strings.TrimSuffix(whole+"."+strings.TrimRight(fraction, "0"), "."), 1)
+	if integer.MatchString(whole + "," + fraction) {
+		advice += " or " + strings.Replace(text, number, whole+fraction, 1)
 	}
-	return fmt.Errorf("a comma can separate decimals or thousands: write %s", advice)
+	return fmt.Errorf("the separator in %s can mark decimals or thousands: write %s", number, advice)
 }
 
 // truncate drops the fraction of r. It fails if nothing would remain, because 0 often has a special meaning.

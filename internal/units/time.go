@@ -4,28 +4,30 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"os"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
 )
 
 const (
-	// A number is a time in milliseconds only from 1973 on, because a smaller one may be meant as seconds.
-	minMillis = 100_000_000_000
-	maxMillis = 253_402_300_799_999 // the end of the year 9999
+	// A number is a time only if it has 13 digits, as milliseconds have from 2001 to 2286. Seconds have 10, and a date
+	// such as 202603021000 has 8, 12 or 14.
+	minMillis, maxMillis = 1_000_000_000_000, 9_999_999_999_999
 )
 
 var (
 	errInstant = errors.New("must be a time, such as 2026-01-05T10:00:00Z")
-	errTime    = errors.New(
-		"must be a time, such as 2026-01-05T10:00:00Z or 2026-01-05, or a duration before now, such as 2h or 7d")
+	errTime    = errors.New("must be a time, such as 2026-01-05T10:00:00Z, or a duration before now, such as 2h or 7d")
 
 	// layouts have the date and the clock time, in upper case. Go accepts a fraction after the seconds.
 	layouts = []string{
 		"2006-01-02T15:04:05", "2006-01-02T15:04", time.DateTime, "2006-01-02 15:04", time.DateOnly,
 		"20060102T150405",                                      // the names of backups
 		"Mon Jan 2 15:04:05 2006", "Mon Jan 2 3:04:05 PM 2006", // date
+		"Mon 2 Jan 15:04:05 2006", "Mon 2 Jan 2006 15:04:05", "Mon 2 Jan 2006 3:04:05 PM", // date, in other locales
 		"Mon, 2 Jan 2006 15:04:05", // date -R
 	}
 	// zoned splits a time into the text up to the clock time, the zone's name, the sign, hours and minutes of its
@@ -36,13 +38,29 @@ var (
 	dayOrMonthFirst = regexp.MustCompile(`^\d\d?[./-]\d\d?[./-]\d\d`)
 )
 
-// ParseTime is like [ParseInstant], and also accepts a duration before now, such as 2h or "2 hours ago".
+// LocalZone returns the user's time zone. It returns nil if Go does not understand the variable TZ, as in
+// TZ=Europe/Berln or TZ=JST-9, because Go then uses UTC in silence.
+func LocalZone() *time.Location {
+	meansUTC := slices.Contains([]string{"", "UTC", "UTC0", "GMT0", "Etc/UTC"}, strings.TrimPrefix(os.Getenv("TZ"), ":"))
+	if time.Local.String() == "UTC" && !meansUTC {
+		return nil
+	}
+	return time.Local
+}
+
+// ParseTime is like [ParseInstant], and also accepts a duration before now, such as 2h, -2h or "2 hours ago".
 func ParseTime(text string, zone *time.Location) (time.Time, error) {
 	at, err := ParseInstant(text, zone)
 	if !errors.Is(err, errInstant) {
 		return at, err
 	}
-	ago, err := ParseDuration(strings.TrimSuffix(strings.TrimSpace(text), " ago"))
+	switch text = strings.TrimSpace(text); {
+	case text == "now":
+		return time.Now(), nil
+	case strings.Contains(text, "+"): // it would mean the future
+		return time.Time{}, errTime
+	}
+	ago, err := ParseDuration(strings.TrimPrefix(strings.TrimSuffix(text, " ago"), "-"))
 	if errors.Is(err, errDuration) {
 		err = errTime
 	}
@@ -72,6 +90,9 @@ func ParseInstant(text string, zone *time.Location) (time.Time, error) {
 	clock, name, sign := parts[1]+parts[6], parts[2], parts[3]
 	for _, layout := range layouts {
 		wall, err := time.Parse(layout, clock)
+		if invalid, ok := errors.AsType[*time.ParseError](err); ok && strings.HasSuffix(invalid.Message, "out of range") {
+			return time.Time{}, errors.New("there is no such time" + invalid.Message)
+		}
 		if err != nil {
 			continue
 		}
@@ -94,10 +115,11 @@ func fromMillis(n int64) (time.Time, error) {
 		return time.UnixMilli(n).UTC(), nil
 	}
 	example := "2026-01-05T10:00:00Z"
-	if n >= minMillis/1000 && n < minMillis {
+	if n >= minMillis/1000 && n <= maxMillis/1000 {
 		example = time.Unix(n, 0).UTC().Format(time.RFC3339) + " for these seconds since 1970"
 	}
-	return time.Time{}, fmt.Errorf("a number is a time only in milliseconds since 1970: add a unit, or write %s", example)
+	return time.Time{}, fmt.Errorf("a number is a time only as 13 digits of milliseconds: add a unit, or write %s",
+		example)
 }
 
 // withOffset returns the time at which a clock that is some seconds ahead of UTC shows wall.

@@ -5,6 +5,7 @@ package units
 
 import (
 	"fmt"
+	"strings"
 	"time"
 
 	"github.com/dustin/go-humanize"
@@ -39,10 +40,10 @@ type Integer interface {
 // Size returns a rounded size, such as "1.5 GiB".
 func Size[N Integer](bytes N) string { return humanize.IBytes(uint64(max(bytes, 0))) }
 
-// ExactSize returns a size such as "10GiB" or "1000", which ParseSize reads.
+// ExactSize returns a size such as "10GiB", "5MB" or "999", which ParseSize reads.
 func ExactSize[N Integer](bytes N) string {
-	for i, name := range []string{"TiB", "GiB", "MiB", "KiB"} {
-		if unit := uint64(1) << (40 - 10*i); bytes > 0 && uint64(bytes)%unit == 0 {
+	for _, name := range []string{"TiB", "TB", "GiB", "GB", "MiB", "MB", "KiB", "KB"} {
+		if unit := uint64(sizeUnits[strings.ToLower(name)]); bytes > 0 && uint64(bytes)%unit == 0 {
 			return fmt.Sprint(uint64(bytes)/unit, name)
 		}
 	}

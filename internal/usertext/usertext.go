@@ -61,8 +61,9 @@ func Secrets(data []byte) (all []string, marked string) {
 		}
 	}
 	first, _, _ := strings.Cut(strings.TrimSpace(string(data)), "\n")
-	// A mark on a line of its own must not become a secret.
-	if first = strings.TrimSpace(first); len(all) > 0 && len(Decode([]byte(first))) >= len(all[0]) && first != all[0] {
+	first = strings.TrimSpace(first)
+	// A mark on an otherwise blank line must not become a secret.
+	if len(all) > 0 && first != all[0] && strings.HasPrefix(strings.TrimSpace(string(Decode([]byte(first)))), all[0]) {
 		marked = first
 	}
 	return all, marked

@@ -163,7 +163,8 @@ func (c *config) flags(f *pflag.FlagSet) {
 		"read the whole bucket this often, to find damage; 0: never")
 	f.StringVar(&c.compression, "compression", "none",
 		"`codec` for records that clients send one by one: none, gzip, snappy, lz4, zstd")
-	f.IntVar(&c.member.Storage.IndexInterval, "index-interval", storage.DefaultIndexInterval,
+	c.member.Storage.IndexInterval = storage.DefaultIndexInterval
+	f.Var(program.SizeFlag(&c.member.Storage.IndexInterval), "index-interval",
 		"add an index entry after this many `bytes` of log, 64 to 1048576")
 	f.IntVar(&c.member.Server.MaxConnections, "max-connections", 0,
 		"maximum `number` of client connections (default 20000, or 5000 with TLS; "+
@@ -210,7 +211,7 @@ func applyEnvironment(f *pflag.FlagSet, args []string) (settings map[string]stri
 		if text == "" || flag.Changed || replaced || flag.Name == "help" || flag.Name == "version" {
 			return
 		}
-		settings[flag.Name] = name + "=" + text
+		settings[flag.Name] = name + "=" + program.Visible(text)
 		if err := flag.Value.Set(text); err != nil {
 			errs = append(errs, fmt.Errorf("%s: %w", settings[flag.Name], err))
 		}
@@ -251,12 +252,17 @@ func flagError(_ *cobra.Command, err error) error {
 // parseSync parses the value of --sync.
 func parseSync(text string) (storage.SyncPolicy, error) {
 	if interval, ok := strings.CutPrefix(text, "interval="); ok {
-		if d, err := units.ParseDuration(interval); err == nil && d > 0 {
-			return storage.SyncInterval(d), nil
+		d, err := units.ParseDuration(interval)
+		if err == nil && d == 0 {
+			err = errors.New("must be more than 0")
 		}
-		return storage.SyncPolicy{}, errors.New(mustBeSync)
+		return storage.SyncInterval(d), err
 	}
-	return storage.ParseSyncPolicy(text)
+	policy, err := storage.ParseSyncPolicy(text)
+	if err != nil {
+		return policy, errors.New("must be always, never, or an interval such as interval=50ms")
+	}
+	return policy, nil
 }
 
 // checker is a function that records an error about a flag unless its argument ok is true. Collecting the errors lets
@@ -276,7 +282,7 @@ func (c *config) read(args []string, flags *pflag.FlagSet, stderr io.Writer) err
 	errs = append(errs, c.readArguments(args, settings["peers"]), c.readSetup(check))
 	c.readAddresses(check, flags)
 	c.member.Storage.Sync, err = parseSync(c.sync)
-	check(err == nil, "sync", mustBeSync)
+	check(err == nil, "sync", "%v", err)
 	c.member.Storage.Compression, err = batch.ParseCodec(c.compression)
 	check(err == nil, "compression", "must be none, gzip, snappy, lz4 or zstd")
 	var level slog.Level
@@ -554,10 +560,7 @@ const (
 	defaultPort   = 9000
 )
 
-const (
-	mustBeSync  = "must be always, never, or an interval such as interval=50ms"
-	mustBeLevel = "must be debug, info, warn or error"
-)
+const mustBeLevel = "must be debug, info, warn or error"
 
 // newLogger returns a logger that writes text, or JSON if format is "json".
 func newLogger(format string, level slog.Level, w io.Writer) *slog.Logger {

@@ -130,7 +130,7 @@ func (d *dev) read(stderr io.Writer) error {
 	}
 	var err error
 	if d.policy, err = parseSync(d.sync); err != nil {
-		errs = append(errs, fmt.Errorf("%s: %s", program.FormatFlag("sync", d.sync), mustBeSync))
+		errs = append(errs, fmt.Errorf("%s: %w", program.FormatFlag("sync", d.sync), err))
 	}
 	var level slog.Level
 	if level.UnmarshalText([]byte(d.logLevel)) != nil {

@@ -90,7 +90,7 @@ func parsePoint(until, topic string) (rebuild.Point, error) {
 	} else if err == nil {
 		return rebuild.Point{}, fmt.Errorf("--until %q: must be a global offset above 0, or a time", until)
 	}
-	at, err := units.ParseTime(until, time.Local)
+	at, err := units.ParseTime(until, units.LocalZone())
 	switch {
 	case err != nil:
 		return rebuild.Point{}, fmt.Errorf("--until %q: is not a global offset, and %w", until, err)
@@ -112,8 +112,10 @@ func checkOffset(point rebuild.Point, endOffset uint64) error {
 		return nil
 	}
 	advice := omitUntil
-	if at, err := units.ParseInstant(fmt.Sprint(point.BeforeGlobalOffset), time.UTC); err == nil {
-		advice = "if this is a time in milliseconds, write --until " + at.Format(millisecondLayout)
+	for unit, zeros := range map[string]string{"milliseconds": "", "seconds": "000"} { // at most one has 13 digits
+		if at, err := units.ParseInstant(fmt.Sprint(point.BeforeGlobalOffset)+zeros, time.UTC); err == nil {
+			advice = "if this is a time in " + unit + ", write --until " + at.Format(millisecondLayout)
+		}
 	}
 	return fmt.Errorf("--until %d: nothing was restored, because the log ends earlier, before global offset %d; %s",
 		point.BeforeGlobalOffset, endOffset, advice)

@@ -73,7 +73,8 @@ func parseTopic(words []string) (t server.Topic, err error) {
 			return t, fmt.Errorf(
 				"%q: must be a setting that the line does not have yet, such as partitions=4 or retention.ms=1d", setting)
 		}
-		if value == "" { // the default, as in zue-client
+		value = strings.Trim(value, `"'`) // a shell would remove the quotes
+		if value == "" {                  // the default, as in zue-client
 			continue
 		}
 		if t.Settings[name], err = units.ParseSetting(name, value); err != nil {

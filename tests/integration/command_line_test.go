@@ -19,7 +19,7 @@ func clientShell(t *testing.T) shell {
 
 // cheatSheet has a pattern for the whole output of each job in docs/start/command-line.md.
 var cheatSheet = map[string]string{
-	"create a topic":                           `created topic orders\n`,
+	"create a topic":                           `created topic orders: retention.ms=7d\n`,
 	"write lines":                              `stored 6 records in 3 partitions of orders\n`,
 	"write lines with keys":                    `stored 2 records in .*\n`,
 	"write with a key and a header":            `stored 1 record in orders/0, at offset \d\n`,

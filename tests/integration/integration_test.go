@@ -285,8 +285,8 @@ func TestInvalidSettings(t *testing.T) {
 		{"ZUE_MAX_CONNECTIONS=x", "", "ZUE_MAX_CONNECTIONS=x: must be a whole number\n"},
 		{"ZUE_MAX_CONNECTIONS=99999999999999999999", "", ": is out of range\n"},
 		{"", "--max-connections=x", "zue-server: --max-connections x: must be a whole number\n"},
-		{"ZUE_SEGMENT_AGE=x", "", "ZUE_SEGMENT_AGE=x: must be a duration, such as 24h\n"},
-		{"", "--segment-size=x", "--segment-size x: must be a size, such as 64MiB"},
+		{"ZUE_SEGMENT_AGE=x", "", "ZUE_SEGMENT_AGE=x: must be a duration, such as 10s, 2h or 7d\n"},
+		{"", "--segment-size=x", "--segment-size x: must be a size, such as 500, 64KiB or 10GB"},
 	} {
 		t.Run(c.env+" "+c.flag, func(t *testing.T) {
 			args := []string{"0", filepath.Join(t.TempDir(), "data")}
@@ -354,11 +354,11 @@ func textFile(n int) []string {
 		case 0:
 			lines[i] = fmt.Sprintf("line %d", i)
 		case 1:
-			lines[i] = ""
+			lines[i] = " "
 		case 2:
-			lines[i] = "\ttabs and trailing space \r"
+			lines[i] = "\ttabs, \r and trailing space "
 		case 3:
-			lines[i] = strings.Repeat(fmt.Sprint(i, " ünïcödé "), i%40)
+			lines[i] = strings.Repeat(fmt.Sprint(i, " ünïcödé "), 1+i%40)
 		default:
 			lines[i] = "-- looks like a flag"
 		}

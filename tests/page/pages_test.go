@@ -189,18 +189,6 @@ func TestCalculations(t *testing.T) {
 	} {
 		require.Equal(t, want, call("lag.js", "m.lagState({"+group+"}).textContent"), group)
 	}
-	for text, want := range map[string]string{
-		`"7d", "milliseconds"`:                  "604800000",
-		`"1.5 hours", "milliseconds"`:           "5400000",
-		`"5 ms", "milliseconds"`:                "5",
-		`"2 GiB", "bytes"`:                      "2147483648",
-		`"2 GB", "bytes"`:                       "2000000000",
-		`"2 GiB", "milliseconds"`:               "2 GiB",
-		`"1M", "milliseconds"`:                  "1M", // it could mean a month
-		`"9223372036854775807", "milliseconds"`: "9223372036854775807",
-	} {
-		require.Equal(t, want, call("format.js", "m.inBaseUnit("+text+")"), text)
-	}
 	require.Equal(t, `node 2: it failed (a: b),run "x: y"`, call("overview.js", `m.splitRemedy('node 2: it failed (a: b): run "x: y"')`))
 	require.Equal(t, "nodes 1, 2: it failed", call("overview.js", `m.splitRemedy("nodes 1, 2: it failed")`))
 

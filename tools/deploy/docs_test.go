@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"github.com/zue-log/zue/tests/harness/reference"
+	"github.com/zue-log/zue/tests/harness/spelling"
 )
 
 const flagsHead = `# zue-deploy reference
@@ -14,3 +15,5 @@ const flagsHead = `# zue-deploy reference
 func TestFlagsReferencePage(t *testing.T) {
 	reference.Check(t, "flags-deploy.md", flagsHead+reference.Commands(new(app).rootCommand()))
 }
+
+func TestSpellingsInFlags(t *testing.T) { spelling.CheckFlags(t, new(app).rootCommand()) }

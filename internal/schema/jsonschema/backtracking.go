@@ -3,6 +3,7 @@ package jsonschema
 import (
 	"fmt"
 	"regexp"
+	"strings"
 	"time"
 
 	"github.com/dlclark/regexp2/v2"
@@ -28,7 +29,8 @@ var needsUnicodeFlag = regexp.MustCompile(`(^|[^\\])(\\\\)*\\([ACEF-RTUVX-Zaeghi
 
 // compileBacktracking returns nil if a pattern is not ECMAScript, or exceeds a limit.
 func compileBacktracking(text string, length *budget) *regexp2.Regexp {
-	if len(text) > maxBacktrackingLength || !length.spend(len(text)) {
+	isJava := strings.Contains(text, "&&[") // an intersection of classes, which ECMAScript would misread
+	if isJava || len(text) > maxBacktrackingLength || !length.spend(len(text)) {
 		return nil
 	}
 	options := regexp2.ECMAScript

@@ -49,6 +49,7 @@ func TestExpensiveValidation(t *testing.T) {
 		{`{pattern:"` + strings.Repeat("a{1000}", 1000) + `"}`, `"a"`, "too large"},
 		{`{pattern:"(?!x)` + strings.Repeat("(", 1000) + strings.Repeat(")*", 1000) + `"}`, `"a"`, "too large"},
 		{`{pattern:"(?!x)a++"}`, `"a"`, "not an expression of ECMAScript"},
+		{`{pattern:"(?!x)[a-z&&[^b]]"}`, `"a"`, "not an expression of ECMAScript"},
 		// A match that is given up must not count as a mismatch, and many quick matches share one limit.
 		{`{not:{pattern:"^(?!x)(a|aa)+\\1b"}}`, `"` + strings.Repeat("a", 200) + `"`, "too much time or memory"},
 		{`{items:{not:{pattern:"(?!x)(a*)\\1c"}}}`,

@@ -257,9 +257,8 @@ func (c *jsonCheck) scalar(
 	case message == nil:
 	case isFreeForm(message) && token.Kind() == '0':
 		// Nothing in such JSON says that its numbers are doubles, and a long integer is probably an id.
-		n, err := strconv.ParseInt(token.String(), 10, 64)
-		if err == nil && strconv.FormatFloat(float64(n), 'f', -1, 64) != token.String() && n != 0 {
-			return fmt.Errorf("%d has more precision than a double: write it as a string", n)
+		if isRoundedInteger(token.String()) {
+			return fmt.Errorf("%.40s has more precision than a double: write it as a string", token.String())
 		}
 		return c.number(token.String(), protoreflect.DoubleKind)
 	case message.FullName() == "google.protobuf.FieldMask":
@@ -293,6 +292,15 @@ func (c *jsonCheck) number(text string, kind protoreflect.Kind) error {
 		return fmt.Errorf("%.40q is not a valid %s", text, kind)
 	}
 	return nil
+}
+
+// isRoundedInteger reports whether a JSON number is written as an integer, and a double would change its digits.
+func isRoundedInteger(number string) bool {
+	if len(number) < 16 || strings.ContainsAny(number, ".eE") {
+		return false
+	}
+	value, _ := strconv.ParseFloat(number, 64) // infinity if it is too large
+	return number != strconv.FormatFloat(value, 'f', -1, 64) && number != strconv.FormatFloat(value, 'f', 0, 64)
 }
 
 // isSlowFloat reports whether a number, such as 5e-324, may need the slow path of [strconv.ParseFloat] with hundreds of

@@ -62,6 +62,7 @@ func TestFloatsAreRounded(t *testing.T) {
 	s := mustParse(t, recordSchema)
 	for typed, nearest := range map[string]string{
 		`{"f":47.376887}`: `{"f":47.37689}`, `{"wrapped":"16777217"}`: `{"wrapped":16777216}`,
+		`{"free":{"a":1152921504606846976}}`:    `{"free":{"a":1152921504606847000}}`,
 		`{"free":{"a":3.14159265358979323846}}`: `{"free":{"a":3.141592653589793}}`,
 	} {
 		got, err := s.Encode(nil, []byte(typed), "")
@@ -91,6 +92,7 @@ func TestEncodeRefuses(t *testing.T) {
 		{`{"wrapped":"1,5"}`, `R.wrapped: "1,5" is not a valid float`},
 		{`{"lists":{"m":{"1":1e39}}}`, "not a valid float"},
 		{`{"any":{"f":1e39,"@type":"x/p.R"}}`, "R.any.f: "},
+		{`{"free":{"a":12345678901234567891}}`, "more precision"},
 		{`{"free":{"a":[9007199254740993]}}`, "R.free.a[0]: "},
 		{`{"at":"2020-01-02T03:04:05.1234567891Z"}`, "R.at: "},
 		{`{"user_name":"\ud800"}`, "R.user_name: invalid JSON"},

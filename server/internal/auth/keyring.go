@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	mathrand "math/rand/v2"
 	"os"
 	"path/filepath"
 	"slices"
@@ -46,6 +47,7 @@ type Keyring struct {
 	reloadErr atomic.Pointer[string] // why the last reload has failed; nil: it has not
 	// olderPeers says that the cluster may have nodes that take a byte order mark for a part of the first secret.
 	olderPeers atomic.Bool
+	isNew      atomic.Bool // the node had no log when it started, so it cannot tell an old cluster from a new one
 }
 
 // secrets is one version of the file with the cluster's secrets.
@@ -100,7 +102,11 @@ func (k *Keyring) loadSecrets() (err error) {
 	}
 	// The admin key and each long enough secret also work as an administrator's password. Deriving their SCRAM
 	// credentials is slow, so it happens on first use.
-	for _, key := range append([]string{k.adminKey, s.marked}, s.all...) {
+	keys := append([]string{k.adminKey}, s.all...)
+	if s.strong {
+		keys = append(keys, s.marked) // as an older zue-client reads it
+	}
+	for _, key := range keys {
 		if len(key) >= minSecretBytes {
 			s.keys[api.KeyUser(key)] = sync.OnceValue(func() *User {
 				return &User{Credentials: scram.NewCredentials(key)}
@@ -194,16 +200,17 @@ func (k *Keyring) Secrets() []string {
 	switch s := k.secrets.Load(); {
 	case s.marked == "":
 		return s.all
-	case k.olderPeers.Load():
+	case k.olderPeers.Load() && (!k.isNew.Load() || mathrand.IntN(2) == 0): // a new node tries both, and one succeeds
 		return append([]string{s.marked}, s.all...)
 	default:
 		return append(slices.Clone(s.all), s.marked)
 	}
 }
 
-// SetLevel tells the keyring the format level of the cluster of which this node is a member.
-func (k *Keyring) SetLevel(level catalog.Level) {
+// SetLevel tells the keyring the format level of this node's log, and whether the node has started without a log.
+func (k *Keyring) SetLevel(level catalog.Level, isNew bool) {
 	k.olderPeers.Store(level < catalog.SafeDefaultsLevel)
+	k.isNew.Store(isNew)
 }
 
 // CheckStrong returns an error unless there is a cluster secret, and each secret has at least minSecretBytes.

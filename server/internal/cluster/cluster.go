@@ -92,8 +92,8 @@ func New(o Options) (_ *Cluster, err error) {
 	c.alone.Store(o.Identity.Alone || bootstrapsAlone)
 	if o.Identity.Member {
 		c.id = o.Identity.Cluster
-		o.Keys.SetLevel(catalog.FirstLevel) // until the log is loaded
 	}
+	o.Keys.SetLevel(catalog.FirstLevel, !o.Identity.Member) // until the log is loaded
 	c.witness = witness{
 		seen:            ReadSeen(o.Dir),
 		memberListIndex: o.Identity.ListIndex(),
@@ -122,11 +122,9 @@ func (c *Cluster) Start(node *replication.Node) {
 	c.tasks.Go(c.monitor)
 }
 
-// shareLevel passes the format level on to the keyring. A node with a new log does not know its cluster's level.
+// shareLevel passes the format level on to the keyring.
 func (c *Cluster) shareLevel() {
-	if c.opts.Identity.Member {
-		c.opts.Keys.SetLevel(c.node.Catalog().Level())
-	}
+	c.opts.Keys.SetLevel(c.node.Catalog().Level(), !c.opts.Identity.Member)
 }
 
 // Close closes the connections to other nodes, and waits for all goroutines. The node must have stopped.

@@ -55,7 +55,7 @@ type (
 		Accept   []receipt   `json:"accept,omitempty" doc:"Receipts of records that are done."`
 		Release  []receipt   `json:"release,omitempty" doc:"Receipts of records that the group should deliver again, after its backoff."`
 		Postpone []receipt   `json:"postpone,omitempty" doc:"Like release, but the deliveries do not count for the group's limit."`
-		Delay    *string     `json:"delay,omitempty" pattern:"^[0-9.]" doc:"Replaces the backoff for release and postpone, such as 0s, 500ms or 10m. At most 7d."`
+		Delay    *string     `json:"delay,omitempty" pattern:"^[0-9]{1,9}([.][0-9]{0,2}[1-9])?(ms|s|m|h|d)$" doc:"Replaces the backoff for release and postpone, such as 0s, 500ms or 10m. At most 7d."`
 		Reject   []receipt   `json:"reject,omitempty" doc:"Receipts of records that cannot be processed. They become dead letters."`
 		Renew    []receipt   `json:"renew,omitempty" doc:"Receipts of records whose locks should be renewed."`
 		Appends  []newAppend `json:"appends,omitempty" doc:"As for /v1/append, without expected_offset. They are applied if and only if all receipts are valid."`
@@ -255,7 +255,7 @@ func (a *acknowledgement) delay() (*time.Duration, error) {
 	}
 	delay, err := units.ParseDuration(*a.Delay)
 	if err != nil {
-		return nil, errcode.New(errcode.InvalidAcknowledgement, "delay %.40q: %w", *a.Delay, err)
+		return nil, errcode.New(errcode.InvalidRequest, "delay %.40q: %w", *a.Delay, err)
 	}
 	if len(a.Release)+len(a.Postpone) == 0 {
 		return nil, errcode.New(errcode.InvalidAcknowledgement, `"delay" needs a receipt to release or postpone`)

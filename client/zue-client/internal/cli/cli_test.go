@@ -58,7 +58,7 @@ func TestUnits(t *testing.T) {
 	for setting, want := range map[string][2]string{
 		"retention.ms=7d": {"604800000", "7d"}, "retention.ms=2w1.5d": {"1339200000", "15d12h"}, "segment.ms=1h30m": {"5400000", "1h30m"},
 		"retention.ms=1001": {"1001", "1.001s"}, "retention.ms=forever": {"-1", "-1"}, "retention.ms=": {"", ""}, "cleanup.policy=7d": {"7d", "7d"},
-		"retention.bytes=10GiB": {"10737418240", "10GiB"}, "max.message.bytes=2kB": {"2000", "2000"},
+		"retention.bytes=10GiB": {"10737418240", "10GiB"}, "max.message.bytes=2kB": {"2000", "2KB"},
 	} {
 		name, _, _ := strings.Cut(setting, "=")
 		_, settings, err := SplitSettings([]string{setting})

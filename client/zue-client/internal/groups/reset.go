@@ -105,11 +105,15 @@ func (o *resetOptions) parseFlags(cmd *cobra.Command) error {
 		o.To = strconv.FormatUint(offset, 10)
 		return nil
 	}
-	at, err := units.ParseTime(o.To, time.Local) // here, because the server does not know the user's time zone
+	at, err := units.ParseTime(o.To, units.LocalZone()) // here, because the server does not know the user's time zone
 	if err != nil {
 		return program.Usagef("--to %q: is not earliest, latest or an offset, and %w", o.To, err)
 	}
+	typed := o.To
 	o.To = at.UTC().Format(time.RFC3339Nano)
+	if o.To != typed {
+		fmt.Fprintf(cmd.ErrOrStderr(), "--to %s is %s\n", typed, at.UTC().Format(time.RFC3339))
+	}
 	return nil
 }
 
@@ -146,8 +150,8 @@ func (a *app) resetGroup(ctx context.Context, c *client.Client, r api.Reset) err
 	return a.PrintList(t.String(), cli.Items(result.Offsets))
 }
 
-// readOffsets reads the file of --to-file. Fields are separated by spaces, as for rpk, or by commas, as for
-// kafka-consumer-groups.
+// readOffsets reads the file of --to-file. Fields are separated by spaces, as for rpk, or else by commas or
+// semicolons, as for kafka-consumer-groups and spreadsheets.
 func (a *app) readOffsets(ctx context.Context, path string) (offsets []api.NewOffset, err error) {
 	var content []byte
 	if path == "-" {
@@ -159,12 +163,18 @@ func (a *app) readOffsets(ctx context.Context, path string) (offsets []api.NewOf
 		return nil, fmt.Errorf("--to-file: %w", err)
 	}
 	for i, line := range strings.Split(string(usertext.Decode(content)), "\n") {
-		fields := strings.Fields(strings.ReplaceAll(line, ",", " "))
+		fields := strings.FieldsFunc(line, func(r rune) bool { return r == ',' || r == ';' })
+		if len(fields) != 3 {
+			fields = strings.Fields(line)
+		}
 		if len(fields) == 0 {
 			continue
 		}
-		invalid := fmt.Errorf("--to-file: line %d: must be a topic, a partition and an offset, such as: orders 0 500",
-			i+1)
+		for i := range fields {
+			fields[i] = strings.Trim(strings.TrimSpace(fields[i]), `"`)
+		}
+		invalid := fmt.Errorf("--to-file: line %d: must be a topic, a partition and an offset, such as: orders 0 500; "+
+			"found %.100q", i+1, strings.TrimSpace(line))
 		if len(fields) != 3 {
 			return nil, invalid
 		}

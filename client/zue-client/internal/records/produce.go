@@ -306,7 +306,7 @@ func (p *producer) addLine(ctx context.Context, f *filler, line []byte, size int
 	}
 	switch {
 	case len(line) == 0, o.linesAreJSON() && len(bytes.TrimSpace(line)) == 0:
-		p.emptyLines++
+		f.emptyLines++
 		return nil
 	case o.json:
 		if r, err = o.encoding.ParseJSON(line, f.now); err != nil {
@@ -315,6 +315,7 @@ func (p *producer) addLine(ctx context.Context, f *filler, line []byte, size int
 		r.Headers = append(r.Headers, o.headers...)
 	case o.separator != nil:
 		if key, value, found := bytes.Cut(line, o.separator); found {
+			f.foundSeparator = true
 			r.Value = value
 			if r.Key, err = o.encoding.EncodeKey(key); err != nil {
 				return err

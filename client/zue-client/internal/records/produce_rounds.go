@@ -72,6 +72,9 @@ type filler struct {
 
 	line uint64 // the number of the current line
 	now  int64  // when the latest input arrived, in Unix milliseconds; the default timestamp
+
+	emptyLines     int  // skipped so far
+	foundSeparator bool // a line has had the --key-separator
 }
 
 // Read implements io.Reader. While the input blocks, it offers the records collected so far to the sending goroutine
@@ -156,7 +159,6 @@ type producer struct {
 	warnedOfMismatch bool // a line names another partition than its key would get
 	warnedOfMissing  bool // a line names a partition that the topic does not have
 	usesSchemas      bool // a key or value was encoded
-	emptyLines       int  // skipped so far
 
 	records, inputBytes atomic.Uint64 // stored so far
 
@@ -232,8 +234,11 @@ func (p *producer) run(ctx context.Context) error {
 	}
 	err = cmp.Or(<-sendErr, err)
 	stopProgress()
-	if p.emptyLines > 0 {
-		p.app.Warn("skipped %s", units.Count(p.emptyLines, "empty line"))
+	if f.emptyLines > 0 {
+		p.app.Warn("skipped %s", units.Count(f.emptyLines, "empty line"))
+	}
+	if p.options.separator != nil && !f.foundSeparator && p.records.Load() > 0 {
+		p.app.Warn("no line has the key separator %q", p.options.separator)
 	}
 	return p.report(err)
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/client/zue-client/internal/cli"
 	"github.com/zue-log/zue/internal/program"
+	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/net/api"
 )
 
@@ -59,7 +60,7 @@ func (a *app) fromUsers(values func(api.User) []string) cli.Completer {
 }
 
 func (a *app) tokenCreateCommand() *cobra.Command {
-	var lifetime time.Duration
+	var expires string
 	var o client.TokenOptions
 	cmd := a.withOptionalUser(&cobra.Command{
 		Use:   "create",
@@ -69,7 +70,12 @@ so that a script can capture it. The server stores only a hash, so it cannot sho
 		Example: `  TOKEN=$(zue-client token create --expires 720h --user shop)
   zue-client token create shop --label 'till 3' --user root`,
 	}, func(cmd *cobra.Command, args []string) (userAction, error) {
-		if cli.Given(cmd, "expires") && lifetime <= 0 {
+		lifetime, err := units.ParseDuration(expires)
+		switch {
+		case expires == "never":
+		case err != nil:
+			return nil, program.Usagef("--expires %s: %w", expires, err)
+		case lifetime == 0:
 			return nil, program.Usagef("--expires %s: must be more than 0, such as 720h; "+
 				"leave it out for a token that never expires", lifetime)
 		}
@@ -81,8 +87,7 @@ so that a script can capture it. The server stores only a hash, so it cannot sho
 			return a.createToken(ctx, c, user, o)
 		}, err
 	})
-	cmd.Flags().DurationVar(&lifetime, "expires", 0, "let the token expire after this long, such as 720h")
-	cmd.Flags().Lookup("expires").DefValue = "never"
+	cmd.Flags().StringVar(&expires, "expires", "never", "let the token expire after this `duration`, such as 30d")
 	cmd.Flags().StringArrayVar(&o.Roles, "role", nil, "limit the token to what this `role` allows; can be repeated")
 	cmd.Flags().StringVar(&o.Label, "label", "", "`text` that reminds you of the token's purpose")
 	return cmd

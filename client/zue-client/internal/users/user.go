@@ -14,6 +14,7 @@ import (
 	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/internal/progress"
 	"github.com/zue-log/zue/internal/units"
+	"github.com/zue-log/zue/internal/usertext"
 	"github.com/zue-log/zue/net/api"
 )
 
@@ -149,7 +150,7 @@ func (a *app) withNewPassword(setPassword func(context.Context, *client.Client, 
 	return func(cmd *cobra.Command, args []string) (userAction, error) {
 		password, err := a.newPassword(cmd.Context(), args[0])
 		if err == nil {
-			err = program.CheckPassword(password)
+			err = cmp.Or(program.CheckPassword(password), usertext.CheckUTF8([]byte(password)))
 		}
 		return func(ctx context.Context, c *client.Client) error {
 			return setPassword(ctx, c, args[0], password)
