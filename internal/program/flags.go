@@ -134,10 +134,11 @@ func UseGrammar(cmd *cobra.Command) {
 			}
 			hasNever := strings.Contains(f.Usage, "default never") || strings.Contains(f.Usage, "0: never")
 			f.Value = respelledFlag{f.Value, hasNever}
-			if d, err := units.ParseDuration(f.DefValue); err == nil && d > 0 {
-				f.DefValue = units.Duration(d)
-			} else if f.DefValue == "0s" || f.DefValue == "[]" {
+			switch {
+			case f.DefValue == "0s" || f.DefValue == "[]":
 				f.DefValue = "" // the help omits it
+			case f.Value.Type() == "duration":
+				f.DefValue = f.Value.String()
 			}
 		})
 	}

@@ -21,6 +21,7 @@ var (
 
 	// integer matches decimal digits, which may be in groups of three, as the console prints them.
 	integer = regexp.MustCompile(`^[+-]?(\d+|[1-9]\d{0,2}((,\d{3})+|(_\d{3})+))$`)
+	ungroup = strings.NewReplacer(",", "", "_", "")
 	// term matches the first number and unit of a text such as "1h30m" or "2 weeks".
 	term = regexp.MustCompile(`^([\d.,_]+)[\pZ\t]*(\pL*)[\pZ\t]*`)
 	// decimal matches a number with a decimal point.
@@ -61,7 +62,7 @@ func ParseInteger[N Integer](text string) (N, error) {
 	if !integer.MatchString(text) || len(text) > maxText {
 		return 0, errInteger
 	}
-	exact, _ := new(big.Int).SetString(strings.NewReplacer(",", "", "_", "").Replace(text), 10)
+	exact, _ := new(big.Int).SetString(ungroup.Replace(text), 10)
 	n := N(exact.Uint64())
 	if exact.Sign() < 0 {
 		n = N(exact.Int64())
@@ -167,7 +168,7 @@ func sum(text string, units map[string]int64, errSyntax error) (total *big.Rat, 
 			return nil, 0, errSyntax
 		}
 		// The exponent keeps a leading 0 from selecting another base.
-		n, _ := new(big.Rat).SetString(strings.NewReplacer(",", "", "_", "").Replace(number) + "e0")
+		n, _ := new(big.Rat).SetString(ungroup.Replace(number) + "e0")
 		total.Add(total, n.Mul(n, big.NewRat(factor, 1)))
 		rest = rest[len(parts[0]):]
 	}

@@ -137,7 +137,10 @@ func respellExpiry(member any) (any, error) {
 
 // respellInteger converts the text of a URL parameter, if schema says that it is an integer.
 func respellInteger(schema *huma.Schema, text string) string {
-	if n, err := units.ParseInteger[int64](text); err == nil && schema.Type == huma.TypeInteger {
+	if schema.Type != huma.TypeInteger {
+		return text
+	}
+	if n, err := units.ParseInteger[int64](text); err == nil {
 		return fmt.Sprint(n)
 	}
 	return text
