@@ -11,7 +11,8 @@ import (
 
 var (
 	// countSetting matches the names of the settings and quotas that are integers without a unit.
-	countSetting = regexp.MustCompile(`(^partitions|\.(insync\.replicas|messages|level|limit|locks))$`)
+	countSetting = regexp.MustCompile(
+		`^(partitions|min\.insync\.replicas|flush\.messages|compression\..*\.level|share\..*\.(limit|locks))$`)
 	// retentionSetting matches the names of the settings for which -1 means no limit.
 	retentionSetting = regexp.MustCompile(`^(local\.)?retention\.`)
 )

@@ -32,8 +32,8 @@ var (
 	}
 	// zoned splits a time into the text up to the clock time, the zone's name, the sign, hours and minutes of its
 	// offset, and the year that "date" prints last. Go prints a name after the offset, which adds nothing.
-	zoned = regexp.MustCompile(
-		`^(.*?(?:\d:\d\d(?::\d\d)?|T\d{6})(?:[.,]\d+)?(?: [AP]M)?) ?([A-Z]*)(?:([+-])(\d\d?):?([0-5]\d)?(?: [A-Z]+)?)?( \d{4})?$`)
+	zoned = regexp.MustCompile(`^(.*?(?:\d:\d\d(?::\d\d)?|T\d{6})(?:[.,]\d+)?(?: [AP]M)?)` +
+		` ?([A-Z]*)(?:([+-])(\d\d?):?([0-5]\d)?(?: [A-Z]+)?)?( \d{4})?$`)
 	// dayOrMonthFirst matches dates such as 01/02/2026.
 	dayOrMonthFirst = regexp.MustCompile(`^\d\d?[./-]\d\d?[./-]\d\d`)
 )

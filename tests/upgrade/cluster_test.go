@@ -96,9 +96,7 @@ func (c *cluster) writeSecrets() {
 	require.NoError(c.t, err)
 	for name, contents := range map[string][]byte{
 		"ca.pem": ca.Cert, "node.pem": certificate.Cert, "node.key": certificate.Key,
-		"password": []byte(password),
-		// Releases below level 4 take the byte order mark for a part of the secret.
-		"secret": []byte("\ufeffa secret with 32 or more characters"),
+		"password": []byte(password), "secret": []byte("a secret with 32 or more characters"),
 	} {
 		require.NoError(c.t, os.WriteFile(c.path(name), contents, 0o600))
 	}

@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"github.com/zue-log/zue/tests/harness/reference"
+	"github.com/zue-log/zue/tests/harness/spelling"
 )
 
 const settingsHead = `# Group settings
@@ -19,4 +20,11 @@ func TestSettingsReferencePage(t *testing.T) {
 			reference.Text(r.doc))
 	}
 	reference.Check(t, "settings-groups.md", page)
+}
+
+// Package units knows settings only by their names, so it must agree with their types.
+func TestSettingsHaveTheirGrammar(t *testing.T) {
+	for _, r := range settingRules {
+		spelling.CheckSetting(t, r.name, r.defaultValue, r.kind == Number)
+	}
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/tests/harness/reference"
+	"github.com/zue-log/zue/tests/harness/spelling"
 )
 
 const requestsHead = `# Supported requests
@@ -100,4 +101,13 @@ func TestSettingsReferencePage(t *testing.T) {
 	page += "\nZue only stores the other settings. They have [no effect](topics.md#settings-without-an-effect).\n"
 	page += reference.Header("setting", "default", "values") + strings.Join(stored, "")
 	reference.Check(t, "settings-topics.md", page)
+}
+
+// Package units knows settings only by their names, so it must agree with their types.
+func TestSettingsHaveTheirGrammar(t *testing.T) {
+	for s := catalog.Setting(1); s <= catalog.Storage; s++ {
+		if broker.IsSetting(s.String()) {
+			spelling.CheckSetting(t, s.String(), s.KafkaDefault(), s.Type() == catalog.Int32 || s.Type() == catalog.Int64)
+		}
+	}
 }

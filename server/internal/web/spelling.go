@@ -118,7 +118,8 @@ func respellPosition(member any) (any, error) {
 	}
 	at, err := units.ParseTime(text, nil)
 	if err != nil {
-		return member, errcode.New(errcode.Contradiction, "to %.100q: is not earliest, latest or an offset, and %w", text, err)
+		return member, errcode.New(errcode.Contradiction,
+			"to %.100q: is not earliest, latest or an offset, and %w", text, err)
 	}
 	return at.Format(time.RFC3339Nano), nil
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/assert"
 
 	"github.com/zue-log/zue/internal/program"
+	"github.com/zue-log/zue/internal/units"
 )
 
 // Kind is a kind of value.
@@ -34,13 +35,15 @@ var (
 	Size = Kind{
 		[]string{"1536000000", "01536000000", "1,536,000,000", "1536000000 bytes", "1.536GB", "1536 mb", "1.536G",
 			"1500000 KiB", "1500000Ki"},
-		map[string]string{"1,5GB": "write 1.5GB", "1,536GB": "write 1.536GB or 1536GB", "1.500GB": "write 1.5GB or 1500GB", "1.5 bytes": "size", "1.5": "size", "-1GB": "size",
+		map[string]string{"1,5GB": "write 1.5GB", "1,536GB": "write 1.536GB or 1536GB",
+			"1.500GB": "write 1.5GB or 1500GB", "1.5 bytes": "size", "1.5": "size", "-1GB": "size",
 			"1GB2MB": "size", "9EiB": "out of range"},
 	}
 	// Duration spells 36 minutes.
 	Duration = Kind{
 		[]string{"36m", "036min", "36 minutes", "0h36m0s", "0.6 H", "0.025d", "0 weeks 2160 s", "2,160,000 ms"},
-		map[string]string{"0,6h": "write 0.6h", "1M": "months", "1 year": "months", "1h30": "30 has no unit", "1.5.0s": "duration"},
+		map[string]string{"0,6h": "write 0.6h", "1M": "months", "1 year": "months",
+			"1h30": "30 has no unit", "1.5.0s": "duration"},
 	}
 	// Time spells Instant, in forms that name a zone.
 	Time = Kind{
@@ -48,7 +51,8 @@ var (
 			"2026-03-02 14:30:00.000 UTC+5:30", "2026-03-02 04:00:00 -0500 EST", "2026-03-02T10:00:00,000000000+01:00",
 			"Mon Mar  2 09:00:00 UTC 2026", "Mon Mar  2 12:00:00 PM +03 2026", "Mon, 02 Mar 2026 10:00:00 +0100",
 			"Mon 02 Mar 2026 09:00:00 AM UTC", "Mon  2 Mar 09:00:00 GMT 2026", "20260302T090000.000Z"},
-		map[string]string{"02/03/2026": "day and month", "2026-02-30T09:00:00Z": "day out of range", "+2h": "time", "2026-03-02 10:00 XYZT": "zone"},
+		map[string]string{"02/03/2026": "day and month", "2026-02-30T09:00:00Z": "day out of range",
+			"+2h": "time", "2026-03-02 10:00 XYZT": "zone"},
 	}
 	// Instant is the value of Time.
 	Instant = time.Date(2026, 3, 2, 9, 0, 0, 0, time.UTC)
@@ -103,6 +107,19 @@ func CheckFlags(t *testing.T, cmd *cobra.Command) {
 	})
 	for _, sub := range cmd.Commands() {
 		CheckFlags(t, sub)
+	}
+}
+
+// CheckSetting checks that a setting keeps its default, and has the spellings of an integer only if it is one.
+func CheckSetting(t *testing.T, name, defaultValue string, isInteger bool) {
+	want := map[string]string{defaultValue: defaultValue, "01500": "01500"}
+	if isInteger {
+		want["01500"] = "1500"
+	}
+	for text, value := range want {
+		got, err := units.ParseSetting(name, text)
+		assert.NoError(t, err, name)
+		assert.Equal(t, value, got, name)
 	}
 }
 

@@ -2,6 +2,7 @@ package cli
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
@@ -41,8 +42,8 @@ func (a *Auth) markHint() string {
 	if _, marked := usertext.Secrets(data); marked == "" {
 		return ""
 	}
-	return a.file + " begins with a byte order mark, which an earlier version of Zue may have stored with the " +
-		`password: log in with a copy that has an empty first line, and set the password again with "user password"`
+	return a.file + " begins with a byte order mark, which earlier versions of Zue took for a part of the text. " +
+		"To send the mark, use a copy that has an empty first line; if this is a password, set it again afterwards"
 }
 
 // flags defines the connection and authentication flags, and binds them to the fields of p.
@@ -84,7 +85,7 @@ func (a *Auth) Read(ctx context.Context, p Profile) (err error) {
 		return err
 	}
 	a.User = p.User
-	a.file = program.FromCaller(p.PasswordFile)
+	a.file = program.FromCaller(cmp.Or(p.KeyFile, p.PasswordFile))
 	switch {
 	case p.KeyFile != "":
 		// The server's admin key serves as the password, and the user name is derived from it.
