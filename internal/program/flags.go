@@ -70,7 +70,7 @@ var respellers = map[string]func(string) (string, error){
 		}
 		return text, nil
 	},
-	"size": func(text string) (string, error) { return text, nil }, // only for "never"
+	"size": func(text string) (string, error) { return text, nil }, // it has the grammar, and needs only hasNever
 	"bool": func(text string) (string, error) {
 		if _, err := strconv.ParseBool(strings.TrimSpace(text)); err != nil {
 			return "", errors.New("must be true or false")
@@ -101,13 +101,16 @@ func respellList(text string) (string, error) {
 // respelledFlag is the value of a flag of one of pflag's types, with Zue's grammar.
 type respelledFlag struct {
 	pflag.Value
-	hasNever bool // 0 means never
+	hasNever bool // the flag's 0 means never, so it also takes the words with which a topic's retention says that
 }
 
 // String prints a duration as in 2h, where pflag prints 2h0m0s.
 func (f respelledFlag) String() string {
 	text := f.Value.String()
-	if d, err := units.ParseDuration(text); err == nil && f.Type() == "duration" && d%time.Millisecond == 0 {
+	if f.Type() != "duration" {
+		return text
+	}
+	if d, err := time.ParseDuration(text); err == nil && d%time.Millisecond == 0 {
 		return units.Duration(d)
 	}
 	return text
@@ -115,7 +118,7 @@ func (f respelledFlag) String() string {
 
 func (f respelledFlag) Set(text string) error {
 	if f.hasNever && slices.Contains([]string{"never", "forever", "-1"}, strings.TrimSpace(text)) {
-		text = "0" // as a topic's settings spell it
+		text = "0"
 	}
 	text, err := respellers[f.Type()](text)
 	if err != nil {
@@ -155,6 +158,9 @@ func FlagError(err error) error {
 	}
 	return fmt.Errorf("%s: %w", FormatFlag(invalid.GetFlag().Name, invalid.GetValue()), invalid.Unwrap())
 }
+
+// FlagUsageError is like [FlagError], but returns a [UsageError]. It is meant for cobra's SetFlagErrorFunc.
+func FlagUsageError(_ *cobra.Command, err error) error { return UsageError{FlagError(err)} }
 
 // FormatFlag returns text such as "--sync bad", for error messages.
 func FormatFlag(flag, value string) string {

@@ -26,8 +26,8 @@ var (
 	term = regexp.MustCompile(`^([\d.,_]+)[\pZ\t]*(\pL*)[\pZ\t]*`)
 	// decimal matches a number with a decimal point.
 	decimal = regexp.MustCompile(`^(\d+\.\d*|\.\d+)$`)
-	// ambiguous matches the numbers whose separator marks decimals in some countries, and thousands in others. A point
-	// counts only if the last digit is 0, which nobody writes after a decimal point, because Zue itself prints 1.234s.
+	// ambiguous matches the numbers whose separator marks decimals in some countries, and thousands in others. Zue
+	// itself prints 1.234s, so a point is ambiguous only before three digits that end in 0, which Zue never prints.
 	ambiguous = regexp.MustCompile(`^(\d*,\d*|[1-9]\d{0,2}\.\d\d0)$`)
 	// bitRate matches the units that mean bits in networks.
 	bitRate = regexp.MustCompile(`[kKMGT]b/s$`)

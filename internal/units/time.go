@@ -22,7 +22,7 @@ var (
 	errInstant = errors.New("must be a time, such as 2026-01-05T10:00:00Z")
 	errTime    = errors.New("must be a time, such as 2026-01-05T10:00:00Z, or a duration before now, such as 2h or 7d")
 
-	// layouts have the date and the clock time, in upper case. Go accepts a fraction after the seconds.
+	// layouts describe a time without its zone. Go also accepts a fraction after the seconds.
 	layouts = []string{
 		"2006-01-02T15:04:05", "2006-01-02T15:04", time.DateTime, "2006-01-02 15:04", time.DateOnly,
 		"20060102T150405",                                      // the names of backups

@@ -34,7 +34,7 @@ func Duration(d time.Duration) (text string) {
 
 // Integer is the type of a size or a count.
 type Integer interface {
-	~int | ~int16 | ~int32 | ~int64 | ~uint8 | ~uint16 | ~uint32 | ~uint64
+	~int | ~int16 | ~int32 | ~int64 | ~uint16 | ~uint32 | ~uint64
 }
 
 // Size returns a rounded size, such as "1.5 GiB".

@@ -102,6 +102,9 @@ func TestFlagsOutOfRange(t *testing.T) {
 --segment-age 1ns: must be at least 1ms
 --max-connections -1: must be at least 1
 --max-memory 1MiB: must be between 64MiB and 1TiB`, refused(t, exitUsage, args...))
+	for _, flag := range []string{"--retention-age", "--scrub-interval"} {
+		require.Contains(t, refused(t, exitUsage, args[0], args[1], flag+"=-1s"), flag+" -1s: must be a duration")
+	}
 }
 
 func TestHostNamesThatCannotMatch(t *testing.T) {

@@ -85,10 +85,11 @@ func parsePoint(until, topic string) (rebuild.Point, error) {
 	case topic != "":
 		return rebuild.Point{}, errors.New("--until and --before-deletion-of exclude each other: leave one out")
 	}
-	if offset, err := units.ParseInteger[uint64](until); err == nil && offset > 0 {
+	if offset, err := units.ParseInteger[uint64](until); err == nil {
+		if offset == 0 {
+			return rebuild.Point{}, fmt.Errorf("--until %q: must be a global offset above 0, or a time", until)
+		}
 		return rebuild.Point{BeforeGlobalOffset: offset}, nil
-	} else if err == nil {
-		return rebuild.Point{}, fmt.Errorf("--until %q: must be a global offset above 0, or a time", until)
 	}
 	at, err := units.ParseTime(until, units.LocalZone())
 	switch {
@@ -257,8 +258,8 @@ func (r *rebuilder) reportTime(src *rebuild.Source, until time.Time) {
 	r.result.Until = report
 	if !hasServerTime {
 		fmt.Fprintln(r.out, "Not exact: the servers had not written the time into the log yet. "+
-			"The end at "+until.Format(millisecondLayout)+
-			" was chosen by the timestamps that clients gave their records.")
+			"The end was chosen by comparing "+until.Format(millisecondLayout)+
+			" with the timestamps that clients gave their records.")
 	} else {
 		report.ClockTime = &src.ClockTime
 	}

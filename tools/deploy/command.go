@@ -61,7 +61,7 @@ If a command fails, run it again: it continues where it stopped.`,
 			return program.Usagef("unknown command %q", args[0])
 		},
 	}
-	root.SetFlagErrorFunc(func(_ *cobra.Command, err error) error { return program.Usagef("%w", program.FlagError(err)) })
+	root.SetFlagErrorFunc(program.FlagUsageError)
 	flags := root.PersistentFlags()
 	flags.StringVarP(&a.inventory, "inventory", "i", cluster.InventoryName, "`file` that lists the machines")
 	flags.StringVar(&a.programs, "programs", "",

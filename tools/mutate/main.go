@@ -55,7 +55,7 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	f.Uint64Var(&o.sample, "sample", 1, "which random sample to draw")
 	f.StringSliceVar(&o.only, "only", nil, "run the mutants with these IDs instead of a sample")
 	f.IntVar(&o.seeds, "seeds", 150, "number of simulator seeds for each mutant that survives the tests")
-	cmd.SetFlagErrorFunc(func(_ *cobra.Command, err error) error { return program.Usagef("%w", program.FlagError(err)) })
+	cmd.SetFlagErrorFunc(program.FlagUsageError)
 	_, err := program.Execute(ctx, cmd, args, stdout, stderr)
 	return program.Report(cmd, err, cmd.UsageString())
 }

@@ -92,7 +92,7 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	f.Uint64Var(&o.every, "every", 1, "")
 	_ = f.MarkHidden("worker")
 	_ = f.MarkHidden("every")
-	cmd.SetFlagErrorFunc(func(_ *cobra.Command, err error) error { return program.Usagef("%w", program.FlagError(err)) })
+	cmd.SetFlagErrorFunc(program.FlagUsageError)
 	_, err := program.Execute(ctx, cmd, args, stdout, stderr)
 	return program.Report(cmd, err, cmd.UsageString())
 }

@@ -91,7 +91,7 @@ func command() *cobra.Command {
 		},
 	}
 	cmd.SetVersionTemplate("{{.Name}} {{.Version}}\n")
-	cmd.SetFlagErrorFunc(func(_ *cobra.Command, err error) error { return program.Usagef("%w", program.FlagError(err)) })
+	cmd.SetFlagErrorFunc(program.FlagUsageError)
 	flags := cmd.Flags()
 	flags.BoolVar(&c.records, "records", false, "print the records, with long keys and values truncated")
 	flags.BoolVar(&c.full, "full", false, "print the records with complete keys and values")

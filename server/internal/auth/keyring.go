@@ -200,7 +200,8 @@ func (k *Keyring) Secrets() []string {
 	switch s := k.secrets.Load(); {
 	case s.marked == "":
 		return s.all
-	case k.olderPeers.Load() && (!k.isNew.Load() || mathrand.IntN(2) == 0): // a new node tries both, and one succeeds
+	// A new node cannot know which form its peers demand, so it chooses at random for each connection attempt.
+	case k.olderPeers.Load() && (!k.isNew.Load() || mathrand.IntN(2) == 0):
 		return append([]string{s.marked}, s.all...)
 	default:
 		return append(slices.Clone(s.all), s.marked)

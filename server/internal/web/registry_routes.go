@@ -353,7 +353,7 @@ func putConfig(r *registryRequest) (any, error) {
 	}
 	change := api.SchemaSettingsChange{Subject: r.subject}
 	change.Normalize = body.Normalize
-	// Confluent ignores "compatibilityLevel" here, so that sending back an edited response would change nothing.
+	// Confluent ignores "compatibilityLevel" in a PUT. Zue accepts it, because users edit a response and send it back.
 	change.Compatibility = strings.ToUpper(*cmp.Or(body.Compatibility, &body.Level))
 	switch {
 	case body.Level != "" && !strings.EqualFold(body.Level, change.Compatibility):

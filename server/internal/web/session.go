@@ -246,7 +246,7 @@ func (x *session) readBody() error {
 	if err := x.Meter.Take((bodyFactor - 1) * received); err != nil {
 		return err
 	}
-	x.body = usertext.Decode(x.body) // it may be a file, which grows if it is UTF-16
+	x.body = usertext.Decode(x.body) // a body in UTF-16 can grow
 	return x.Meter.Take(bodyFactor*max(len(x.body)-received, 0) + structureMemory(x.body))
 }
 

@@ -2,7 +2,6 @@ package web
 
 import (
 	"bytes"
-	"cmp"
 	"encoding/json"
 	"fmt"
 	"maps"
@@ -24,7 +23,7 @@ import (
 // calls the same operations, keeps its own rules, and an older leader understands the result.
 
 // respelledMembers has the members of the operations' arguments whose values have several spellings, by operation.
-// A function gets the member as decoded JSON, and leaves all that has an unexpected type to the later validation.
+// A function gets the member as decoded JSON, and leaves values of the wrong type to the schema's validation.
 var respelledMembers = map[string]struct {
 	name    string
 	respell func(member any) (any, error)
@@ -175,7 +174,10 @@ func respellQuery(r *http.Request, parameters []*huma.Param) error {
 // parseWait parses the parameter "wait": a duration, a number of seconds, or "" for 0. The result is capped at one
 // minute.
 func parseWait(text string) (time.Duration, error) {
-	withUnit := cmp.Or(text, "0")
+	if text == "" {
+		return 0, nil
+	}
+	withUnit := text
 	if !strings.ContainsFunc(text, unicode.IsLetter) {
 		withUnit += "s"
 	}

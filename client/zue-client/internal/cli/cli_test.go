@@ -66,12 +66,15 @@ func TestUnits(t *testing.T) {
 		plain := settings[name]
 		require.Equal(t, want, [2]string{plain, WithUnit(name, plain)}, setting)
 	}
-	for _, setting := range []string{
-		"retention.ms=7y", "retention.ms=d", "retention.ms=-1d", "retention.ms=1d-1h", "retention.ms=99999999999w", "retention.ms=1.5",
-		"retention.ms=500us", "retention.bytes=-1GiB", "retention.bytes=9EiB", "retention.bytes=much",
+	const duration, size = "must be a duration", "must be a size"
+	for setting, cause := range map[string]string{
+		"retention.ms=7y": "months and years", "retention.ms=d": duration, "retention.ms=-1d": duration,
+		"retention.ms=1d-1h": duration, "retention.ms=1.5": duration, "retention.ms=99999999999w": "is out of range",
+		"retention.ms=15000000000w2000000000d": "is out of range", "retention.ms=500us": "must be a whole number of milliseconds",
+		"retention.bytes=-1GiB": size, "retention.bytes=9EiB": "is out of range", "retention.bytes=much": size,
 	} {
 		_, _, err := SplitSettings([]string{setting})
-		require.ErrorContains(t, err, setting+": ")
+		require.ErrorContains(t, err, setting+": "+cause)
 	}
 	require.Equal(t, "1 node, 0 nodes", units.Count(1, "node")+", "+units.Count(0, "node"))
 }
