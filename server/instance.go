@@ -433,6 +433,9 @@ func (in *instance) describe(st *api.Status) {
 	for _, n := range in.groups.FailingJobs() {
 		st.FailingJobs += n
 	}
+	for _, n := range in.groups.LostRecords() {
+		st.LostRecords += n
+	}
 	st.QueuesFullOfDelays = in.groups.FullOfDelays()
 	if err := in.users.CheckNotRolledBack(); err != nil {
 		st.Warnings = append(st.Warnings, err.Error())
@@ -450,7 +453,7 @@ func (in *instance) describe(st *api.Status) {
 	}
 	if n := in.groups.FailingDeadLetters(); n > 0 { // all users see warnings, so this one names no group
 		st.Warnings = append(st.Warnings, "cannot write the dead letters of "+units.Count(n, "share group")+
-			", so their records stay pending: this node's log has the groups and the reasons")
+			`, so their records stay pending: "zue-client group describe" shows the cause`)
 	}
 	if in.unprotected() {
 		st.Warnings = append(st.Warnings, unprotectedWarning)

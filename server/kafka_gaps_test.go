@@ -173,7 +173,7 @@ func TestGapIsNoLag(t *testing.T) {
 		require.NoError(t, admin.CommitAllOffsets(t.Context(), group, offsets))
 	}
 	lags := map[string]uint64{}
-	for _, l := range s.groups.Lags() {
+	for _, l := range lagsOf(s.groups) {
 		lags[l.Group+" "+l.Topic] = l.Lag
 	}
 	require.Equal(t, map[string]uint64{"finished in-batch": 0, "finished after-batch": 0, "behind in-batch": 3, "behind after-batch": 9}, lags)

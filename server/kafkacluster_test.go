@@ -168,7 +168,7 @@ func TestKafkaLagAfterFailover(t *testing.T) {
 	require.NoError(t, commitOffset(t, dial(t, led.addr), "g", 1))
 	led.stop()
 	k.eventually("the lag", func() error {
-		if lags := k.leader().current.groups.Lags(); len(lags) != 1 || lags[0].Lag != 2 || lags[0].Partitions[0].Lag != 2 {
+		if lags := lagsOf(k.leader().current.groups); len(lags) != 1 || lags[0].Lag != 2 || lags[0].Partitions[0].Lag != 2 {
 			return fmt.Errorf("%v", lags)
 		}
 		return nil

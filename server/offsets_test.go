@@ -109,7 +109,7 @@ func TestKafkaOffsetsStayUntilMemoryIsShort(t *testing.T) {
 	require.NotEmpty(t, older)
 	require.Equal(t, slices.Concat(older, oldest), clocks.pass(k, 400*day))
 	require.Zero(t, k.leader().current.reached("unused_offsets"))
-	require.Empty(t, k.leader().current.groups.Lags(), "abandoned groups would crowd out the others")
+	require.Empty(t, lagsOf(k.leader().current.groups), "abandoned groups would crowd out the others")
 
 	former := k.leader()
 	former.stop()

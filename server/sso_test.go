@@ -116,6 +116,9 @@ type pipeTo struct {
 
 func (p pipeTo) RemoteAddr() net.Addr { return &net.TCPAddr{IP: p.remote, Port: 1} }
 
+// LocalAddr is the address that the server advertises to Kafka's clients.
+func (p pipeTo) LocalAddr() net.Addr { return new(pipeListener).Addr() }
+
 // inSSOBubble runs a test, which must not be parallel: see startInBubble.
 func inSSOBubble(t *testing.T, test func(*testing.T, *ssoBubble)) {
 	emptyPools()

@@ -145,8 +145,8 @@ func (c *Cluster) Problems() (found []Problem) {
 	}
 	fullDisks, scarceResources := c.resourceProblems()
 	return slices.Concat(found, fullDisks, c.droppedJobs(), c.cuts(), c.Bucket(), c.Tier(), c.Transactions(),
-		c.failingJobs(), c.delayedJobs(), scarceResources, c.certificates(), c.bootstrapProblems(), c.erasure(),
-		c.Lagging(), c.Promotion(), c.differences())
+		c.lostRecords(), c.failingJobs(), c.delayedJobs(), scarceResources, c.certificates(), c.bootstrapProblems(),
+		c.erasure(), c.Lagging(), c.Promotion(), c.differences())
 }
 
 // resourceProblems reports the nodes that are short of disk space or file descriptors, or have recently reached one of

@@ -4,7 +4,6 @@ import (
 	"fmt"
 
 	"github.com/zue-log/zue/internal/units"
-	"github.com/zue-log/zue/net/api"
 )
 
 // droppedJobs returns a problem if share groups have given up on delivering some records (jobs). The problem is urgent,
@@ -21,7 +20,7 @@ func (c *Cluster) droppedJobs() []Problem {
 }
 
 // failingJobs returns a problem if share groups without a delivery limit have jobs that keep failing. A status does not
-// name the groups, because a user may not be allowed to describe them: see [FailingGroup].
+// name the groups, because a user may not be allowed to describe them: see [api.GroupHealth].
 func (c *Cluster) failingJobs() []Problem {
 	if c.Leader == nil || c.Leader.FailingJobs == 0 {
 		return nil
@@ -31,10 +30,16 @@ func (c *Cluster) failingJobs() []Problem {
 	return []Problem{{Text: text}}
 }
 
-// FailingGroup returns the problem that names a group with jobs that keep failing.
-func FailingGroup(g *api.GroupSummary) Problem {
-	return Problem{Text: fmt.Sprintf(`share group %q has %s that %s failing: "zue-client group describe" shows the `+
-		"first unfinished offsets", g.Name, units.Count(g.FailingJobs, "job"), units.Verb(g.FailingJobs, "keeps", "keep"))}
+// lostRecords returns a problem if records were removed before consumer groups read them. It is not urgent, because
+// nothing can bring the records back, and any group that is no longer used causes it sooner or later.
+func (c *Cluster) lostRecords() []Problem {
+	if c.Leader == nil || c.Leader.LostRecords == 0 {
+		return nil
+	}
+	text := fmt.Sprintf("consumer groups have lost %s that retention or a trim removed unread: "+
+		`"zue-client group list" shows the groups; delete those that you no longer use`,
+		units.Count(c.Leader.LostRecords, "record"))
+	return []Problem{{Text: text}}
 }
 
 // delayedJobs returns a problem if share groups have stopped delivering from a partition because too many of its

@@ -50,6 +50,16 @@ type NewOffset struct {
 type ResetResult struct {
 	Offsets    []ResetOffset `json:"offsets"`
 	HasMembers bool          `json:"has_members,omitempty" doc:"The group has members, so only a dry run succeeds."`
+	Effect     *ResetEffect  `json:"effect,omitempty" doc:"Missing if the leader is too old to report it."`
+}
+
+// ResetEffect says what a reset means for a group, in the partitions that it changes. Like the lag, the numbers count
+// offsets, so they include aborted and compacted records.
+type ResetEffect struct {
+	Lag               uint64 `json:"lag" doc:"The records that the group has to read after the reset."`
+	Repeated          uint64 `json:"repeated" doc:"Those of them that it had passed or finished."`
+	Skipped           uint64 `json:"skipped" doc:"The unread records before the new offsets."`
+	ClearedFailedJobs uint64 `json:"cleared_failed_jobs" doc:"The jobs that a share group removes from its list of failed jobs, because it delivers them again."`
 }
 
 // ResetOffset is the change of a group's offset in a partition.

@@ -23,9 +23,9 @@ var ListGroups = Op[GroupQuery, GroupList]{
 // GroupQuery selects a page of groups.
 type GroupQuery struct {
 	Listing
-	Sort  string `json:"sort,omitempty" enum:"name,members,lag,name_length" default:"name" doc:"With search, name_length puts the closest matches first."`
+	Sort  string `json:"sort,omitempty" enum:"name,members,lag,name_length,lag_time,status" default:"name" doc:"With search, name_length puts the closest matches first. status puts the worst last."`
 	After string `json:"after,omitempty" minLength:"1" maxLength:"1024" doc:"Only names after this one. Unlike skip, it misses no group if others are deleted."`
-	Topic string `json:"topic,omitempty" pattern:"^[a-zA-Z0-9._-]{1,249}$" patternDescription:"up to 249 letters, digits, dots, _ and -" doc:"Only groups with offsets in this topic, and their lag in it."`
+	Topic string `json:"topic,omitempty" pattern:"^[a-zA-Z0-9._-]{1,249}$" patternDescription:"up to 249 letters, digits, dots, _ and -" doc:"Only groups that have offsets in this topic or subscribe to it, and their lag in it."`
 }
 
 // GroupList is a page of groups.
@@ -41,13 +41,14 @@ type GroupSummary struct {
 	State   string   `json:"state"`
 	Members int      `json:"members"`
 	Lag     uint64   `json:"lag"`
-	Topics  []string `json:"topics" doc:"The first 10 topics in which the group has offsets."`
+	Topics  []string `json:"topics" doc:"The first 10 topics in which the group has offsets, or to which it subscribes."`
 	Hidden  int      `json:"hidden_offsets,omitempty" doc:"The number of offsets that the lag leaves out, because the user may not describe their topics."`
 
-	LagTime     *LagTime  `json:"lag_time,omitempty" doc:"Missing if it is unknown."`
-	LagTrend    *LagTrend `json:"lag_trend,omitempty" doc:"Missing if it is unknown, or if the lag leaves out some topics."`
-	FailedJobs  uint64    `json:"failed_jobs,omitempty" doc:"The number of jobs that a share group could redrive in the topics that the lag counts."`
-	FailingJobs int       `json:"failing_jobs,omitempty" doc:"The number of jobs in these topics that have failed at least 5 times, and that the group retries without a limit."`
+	LagTime    *LagTime  `json:"lag_time,omitempty" doc:"Missing if it is unknown."`
+	LagTrend   *LagTrend `json:"lag_trend,omitempty" doc:"Missing if it is unknown, or if the lag leaves out some topics."`
+	FailedJobs uint64    `json:"failed_jobs,omitempty" doc:"The number of jobs on which a share group has given up, in the topics that the lag counts."`
+
+	GroupHealth
 }
 
 // LagTime is the lag of a group as a time: the age of its oldest unread record, by that record's timestamp.
@@ -94,6 +95,11 @@ type Group struct {
 	LagTrend        *LagTrend        `json:"lag_trend,omitempty" doc:"Missing if it is unknown, or if the lag leaves out some topics."`
 	DeadLetterTopic string           `json:"dead_letter_topic,omitempty" doc:"Missing unless a share group has one, and the user may describe that topic."`
 	Permissions     GroupPermissions `json:"permissions"`
+
+	Uncommitted []UncommittedPartition `json:"uncommitted,omitempty" doc:"The partitions of the group's topics in which it has no offset; at most 10,000."`
+	FailedJobs  uint64                 `json:"failed_jobs,omitempty" doc:"The number of jobs on which a share group has given up."`
+
+	GroupHealth
 }
 
 // GroupPermissions says what the user may do with a group.
@@ -136,11 +142,24 @@ type GroupOffset struct {
 	Topic     string      `json:"topic"`
 	Partition int32       `json:"partition"`
 	Offset    uint64      `json:"offset" doc:"The committed offset. For a share group, the first offset that is not done."`
-	EndOffset uint64      `json:"end_offset" doc:"The partition's last stable offset, or its end offset for a share group with read_uncommitted."`
+	EndOffset uint64      `json:"end_offset" doc:"The offset of the partition's next record."`
 	Lag       uint64      `json:"lag" doc:"For a share group, the offsets that are not done."`
 	Queue     *QueueState `json:"queue,omitempty" doc:"Only for a share group."`
 	Metadata  string      `json:"metadata,omitempty" doc:"What the client has committed with the offset. Only if the request names a topic."`
 	LagTime   *LagTime    `json:"lag_time,omitempty" doc:"Missing if it is unknown."`
+
+	Blocked   uint64 `json:"blocked,omitempty" doc:"The part of the lag that begins with the first record of an open transaction."`
+	BlockedBy string `json:"blocked_by,omitempty" doc:"The transactional id of that transaction, if the user may describe it."`
+	Lost      uint64 `json:"lost,omitempty" doc:"The offsets between the committed offset and the log start offset, whose records were removed unread."`
+}
+
+// UncommittedPartition is a partition in which a group has no offset. Only the consumer knows where it has begun to
+// read, so the lag is unknown.
+type UncommittedPartition struct {
+	Topic       string `json:"topic"`
+	Partition   int32  `json:"partition"`
+	StartOffset uint64 `json:"start_offset"`
+	EndOffset   uint64 `json:"end_offset"`
 }
 
 // QueueState counts a share group's unfinished and failed records in one partition.

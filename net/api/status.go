@@ -61,6 +61,9 @@ type Status struct {
 	// FailingJobs counts the jobs that have failed at least 5 times, and that share groups retry without a limit. Only
 	// the leader reports it.
 	FailingJobs int `json:"failing_jobs,omitempty"`
+	// LostRecords counts the records between the committed offsets of consumer groups and the log start offsets. Only
+	// the leader reports it.
+	LostRecords int `json:"lost_records,omitempty"`
 	// QueuesFullOfDelays counts the partitions in which a share group delivers no new jobs, because too many wait for a
 	// retry.
 	QueuesFullOfDelays int `json:"queues_full_of_delays,omitempty"`

@@ -109,6 +109,15 @@ func (r *Reader) View(partition uint32) (View, error) {
 	return View{}, ErrUnknown
 }
 
+// FirstOpenProducer returns the producer id of the transaction that holds back a partition's last stable offset, and
+// whether there is one.
+func (r *Reader) FirstOpenProducer(partition uint32) (id int64, found bool) {
+	r.mu.RLock()
+	defer r.mu.RUnlock()
+	first := r.transactions.open.firstOpen(partition)
+	return first.id, first.firstOffset != math.MaxUint64
+}
+
 // LogView is a consistent snapshot of the state of transactions across all partitions.
 type LogView struct {
 	// LastStableIndex is the entry index up to which every transactional batch is known to be committed or aborted.

@@ -80,8 +80,8 @@ type Coordinator struct {
 	measuring  sync.Mutex // held while the offsets of all groups are copied, one group at a time
 	recentLags lagSamples
 
-	failingDeadLetters atomic.Int64 // number of share groups whose dead letters cannot be written
-	drops              *dropReport  // the jobs that share groups have given up on without a dead letter
+	deadLetterFailures atomic.Pointer[map[string]deadLetterFailure] // by share group; the map is never changed
+	drops              *dropReport                                  // the jobs that share groups have given up on without a dead letter
 
 	// The following fields outlive a state machine that is reloaded within one Raft term. They need no lock, because
 	// the runner creates one state machine at a time.
@@ -104,6 +104,7 @@ func New(b *broker.Broker, node Node, o Options) *Coordinator {
 		options:   o,
 		drops:     newDropReport(),
 	}
+	c.deadLetterFailures.Store(&map[string]deadLetterFailure{})
 	c.runner = statelog.StartRunner(b.Limits.Stopping, node, b.Scheduler, wire.OffsetsTopic, c.newMachine, b.Logger)
 	c.handleOverview()
 	c.handleSettings()

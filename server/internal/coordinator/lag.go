@@ -2,7 +2,6 @@ package coordinator
 
 import (
 	"cmp"
-	"errors"
 	"hash/maphash"
 	"slices"
 	"sync"
@@ -10,7 +9,6 @@ import (
 
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/server/internal/broker"
-	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/groups"
 	"github.com/zue-log/zue/server/internal/txn"
 )
@@ -31,6 +29,8 @@ type Lag struct {
 	Lag uint64
 	// Position is the sum of the committed offsets. For a share group, it is the number of finished offsets.
 	Position uint64
+	// Blocked is the part of Lag that open transactions hold back, and Locked the part that a share group's workers have.
+	Blocked, Locked uint64
 	// Partitions has the partitions with the largest lag, in descending order.
 	Partitions []PartitionLag
 }
@@ -56,100 +56,23 @@ type PartitionLag struct {
 	Lag       uint64
 	Queue     *QueueState // nil unless the group is a share group
 
-	end uint64 // the offset up to which Lag counts
+	readable broker.Span // the part of Lag that no open transaction holds back
 }
 
-// groupOffset is a group's committed offset and lag in one partition. For a share group, it is the start offset.
-type groupOffset struct {
-	api.GroupOffset
-	queue *QueueState // contains GroupOffset.Queue; nil unless the group is a share group
-}
-
-// position returns a number that grows whenever the group finishes a record. For a consumer group, it is the committed
-// offset. A share group's start offset would stick at one slow record, so there it is the end offset minus the lag.
-func (o *groupOffset) position() uint64 {
-	if o.Queue != nil {
-		return o.EndOffset - min(o.Lag, o.EndOffset)
-	}
-	return o.Offset
-}
-
-// progress holds a group's member count, and its offsets and lags in the topics that a caller may describe.
-type progress struct {
-	members int
-	offsets []groupOffset // in no order
-	hidden  int           // number of offsets in topics that the caller may not describe
-
-	// deadLetterTopic is from the group's settings, even if the group is not a share group. The caller may not be
-	// allowed to see it.
-	deadLetterTopic string
-}
-
-var errProgressUnknown = errcode.New(errcode.NotCoordinator, "the leader has changed while it measured the lag: retry")
-
-// confirmedProgress returns a group's offsets and lags. It fails if the coordinator's state was not loaded, or was
-// reloaded during the call, for example at a change of leader. The group would then wrongly appear to have no lag.
-func (c *Coordinator) confirmedProgress(caller *broker.Caller, d *groups.Description) (progress, error) {
-	// peek returns nil if no state is loaded. A reload creates a new machine, so compare the pointers before and after.
-	identify := func(m *txn.Machine, _ time.Time) *txn.Machine { return m }
-	machine := peek(c, identify)
-	g := c.progressOf(caller, d)
-	if machine == nil || peek(c, identify) != machine {
-		return progress{}, errProgressUnknown
-	}
-	return g, nil
-}
-
-// progressOf returns a group's offsets and lags in the topics that the caller may describe. The result is empty if no
-// state machine is loaded.
-func (c *Coordinator) progressOf(caller *broker.Caller, d *groups.Description) (g progress) {
-	if d.Kind == groups.Share {
-		return c.shareGroupProgress(caller, d.Name)
-	}
-	offsets := peek(c, func(m *txn.Machine, _ time.Time) map[groups.Partition]groups.Offset {
-		g.members = m.Size(d.Name).Members
-		g.deadLetterTopic = m.Shares.Settings(d.Name).DeadLetters.Topic
-		return m.Offsets(d.Name)
-	})
-	caller.BeginFiltering()
-	defer caller.EndFiltering()
-	for p, o := range offsets {
-		b, err := caller.Bounds(broker.Numbered(p.Number))
-		if errors.Is(err, errcode.TopicForbidden) {
-			g.hidden++
-		}
-		if err == nil && o.Next >= 0 {
-			next := uint64(o.Next)
-			firstUnread := min(max(next, b.Start), b.LastStableOffset) // deleted records do not count as lag
-			g.offsets = append(g.offsets, groupOffset{GroupOffset: api.GroupOffset{
-				Topic: p.Topic, Partition: p.Index, Offset: next, Metadata: o.Metadata,
-				EndOffset: b.LastStableOffset, Lag: b.LastStableOffset - firstUnread,
-			}})
-		}
-	}
-	return g
-}
-
-func totalLag(offsets []groupOffset) (lag uint64) {
-	for _, o := range offsets {
-		lag += o.Lag
-	}
-	return lag
-}
-
-func totalPosition(offsets []groupOffset) (position uint64) {
-	for i := range offsets {
-		position += offsets[i].position()
-	}
-	return position
-}
-
-// Lags returns the largest consumer lags in descending order, or nothing if this node is not the leader. It serves the
-// server's own status and metrics, so it checks no permissions.
-func (c *Coordinator) Lags() []Lag {
-	lags := c.withoutFalseLag(c.topicLags())
+// Lags returns the largest consumer lags in descending order, or nothing if this node is not the leader. uncommitted
+// counts, by group, the partitions with records that its lag leaves out because it has no offset in them. Lags serves
+// the server's own metrics, so it checks no permissions.
+func (c *Coordinator) Lags() (lags []Lag, uncommitted map[string]int) {
+	lags, uncommitted = c.topicLags()
+	lags = c.withoutFalseLag(lags)
 	c.measureAges(sharePartitionsByRank(lags))
-	return lags
+	return lags, uncommitted
+}
+
+// LostRecords returns, by consumer group, the number of records that were removed before the group read them. It
+// returns nil on a follower, and checks no permissions.
+func (c *Coordinator) LostRecords() map[string]int {
+	return peek(c, func(m *txn.Machine, _ time.Time) map[string]int { return m.Lost(c.logStart) })
 }
 
 // sharePartitionsByRank lists the partitions of the share groups in lags: first the most lagging partition of each
@@ -165,8 +88,8 @@ func sharePartitionsByRank(lags []Lag) (queues []*QueueState) {
 	return queues
 }
 
-// withoutFalseLag sets the lag to 0 for partitions in which only removed or aborted records follow the committed
-// offset. Many clients commit the offset after the last record that they received, so a group that has read everything
+// withoutFalseLag reduces the lag of partitions in which a group can read only removed or aborted records.
+// Many clients commit the offset after the last record that they received, so a group that has read everything
 // would otherwise seem stalled. The function stops checking after it has read about ageBytes from the log.
 func (c *Coordinator) withoutFalseLag(lags []Lag) []Lag {
 	r := ageReader{caller: c.broker.System(), bytesLeft: ageBytes}
@@ -175,16 +98,11 @@ func (c *Coordinator) withoutFalseLag(lags []Lag) []Lag {
 		l := &lags[i]
 		for k := range l.Partitions {
 			p := &l.Partitions[k]
-			unread := broker.Span{
-				Partition: broker.Named(l.Topic, int32(p.Partition)),
-				From:      p.end - p.Lag,
-				End:       p.end,
-				Committed: true,
-			}
 			isShareGroup := p.Queue != nil
-			if !isShareGroup && r.isGap(unread) {
-				l.Lag -= p.Lag
-				p.Lag = 0
+			if !isShareGroup && r.isGap(p.readable) {
+				gap := p.readable.End - p.readable.From
+				l.Lag -= gap
+				p.Lag -= gap
 			}
 		}
 		slices.SortStableFunc(l.Partitions, func(a, b PartitionLag) int { return cmp.Compare(b.Lag, a.Lag) })
@@ -193,31 +111,41 @@ func (c *Coordinator) withoutFalseLag(lags []Lag) []Lag {
 }
 
 // topicLags returns the maxLags (group, topic) pairs with the largest lag. It does not measure the ages of records.
-func (c *Coordinator) topicLags() (lags []Lag) {
+// uncommitted is as for [Coordinator.Lags].
+func (c *Coordinator) topicLags() (lags []Lag, uncommitted map[string]int) {
 	c.measuring.Lock()
 	defer c.measuring.Unlock()
 	system := c.broker.System()
+	uncommitted = map[string]int{}
+	topics := newTopicBounds(&system)
 	for _, d := range c.list() {
 		g := c.progressOf(&system, &d)
-		byTopic := map[string][]PartitionLag{}
-		positions := map[string]uint64{}
+		byTopic := map[string][]groupOffset{}
 		for _, o := range g.offsets {
-			byTopic[o.Topic] = append(byTopic[o.Topic], PartitionLag{int(o.Partition), o.Lag, o.queue, o.EndOffset})
-			positions[o.Topic] += o.position()
+			byTopic[o.Topic] = append(byTopic[o.Topic], o)
 		}
 		// The lag of an abandoned group only grows, so such groups would crowd out those that are in use.
 		abandoned := peek(c, func(m *txn.Machine, _ time.Time) map[string]bool { return m.AbandonedTopics(d.Name) })
-		for topic, each := range byTopic {
+		if n := topics.countUncommitted(&g); n > 0 {
+			uncommitted[d.Name] = n
+		}
+		for topic, offsets := range byTopic {
 			if abandoned[topic] {
 				continue
 			}
-			slices.SortFunc(each, func(a, b PartitionLag) int {
-				return cmp.Or(cmp.Compare(b.Lag, a.Lag), a.Partition-b.Partition)
+			slices.SortFunc(offsets, func(a, b groupOffset) int {
+				return cmp.Or(cmp.Compare(b.Lag, a.Lag), cmp.Compare(a.Partition, b.Partition))
 			})
-			sum := Lag{Group: d.Name, Topic: topic, Members: g.members, Position: positions[topic]}
-			sum.Partitions = slices.Clone(each[:min(len(each), maxPartitionLags)])
-			for _, p := range each {
-				sum.Lag += p.Lag
+			sum := Lag{Group: d.Name, Topic: topic, Members: g.members, Position: totalPosition(offsets)}
+			for i, o := range offsets {
+				sum.Lag += o.Lag
+				sum.Blocked += o.Blocked
+				if o.Queue != nil {
+					sum.Locked += uint64(o.Queue.Locked)
+				}
+				if i < maxPartitionLags {
+					sum.Partitions = append(sum.Partitions, PartitionLag{int(o.Partition), o.Lag, o.queue, o.readable})
+				}
 			}
 			lags = append(lags, sum)
 			// Discard the smaller half now and then, to bound the memory.
@@ -226,7 +154,7 @@ func (c *Coordinator) topicLags() (lags []Lag) {
 			}
 		}
 	}
-	return largest(lags)
+	return largest(lags), uncommitted
 }
 
 // largest sorts lags in descending order and returns at most maxLags of them.

@@ -19,9 +19,15 @@ const maxClockSkew = 10 * time.Second
 
 // backlog holds the unread ranges of the partitions in which a group lags the most.
 type backlog struct {
-	spans []broker.Span
+	spans []unreadSpan
 	// partial says that the group also lags in further partitions.
 	partial bool
+}
+
+// unreadSpan is the range of a partition that a group can read, and has not finished.
+type unreadSpan struct {
+	broker.Span
+	blockedFor time.Duration // the age of the open transaction at its end; 0 if there is none
 }
 
 // backlogOf returns the unread ranges of at most n partitions. It sorts offsets by their lag, in descending order.
@@ -32,19 +38,9 @@ func backlogOf(offsets []groupOffset, n int) (b backlog) {
 			b.partial = true
 			break
 		}
-		b.spans = append(b.spans, offsets[i].unread())
+		b.spans = append(b.spans, unreadSpan{offsets[i].readable, offsets[i].blockedFor})
 	}
 	return b
-}
-
-// unread returns the range from the first record that the group has not finished to the end of the partition.
-func (o *groupOffset) unread() broker.Span {
-	if o.queue != nil {
-		return o.queue.backlog
-	}
-	return broker.Span{
-		Partition: broker.Named(o.Topic, o.Partition), From: o.EndOffset - o.Lag, End: o.EndOffset, Committed: true,
-	}
 }
 
 // backlogAges holds the ages of the first records of a backlog. An age is nil if it is unknown.
@@ -52,6 +48,8 @@ type backlogAges struct {
 	oldest    *api.LagTime
 	each      []*api.LagTime // in the order of the spans
 	bytesRead int
+	// blockedFor is the age of the oldest open transaction before which the group has nothing left to read.
+	blockedFor time.Duration
 }
 
 // measureBacklog returns the ages of a group's oldest unread records. It stops after it has read about maxBytes, and
@@ -62,7 +60,11 @@ func (c *Coordinator) measureBacklog(b backlog, maxBytes int) (ages backlogAges)
 	defer r.caller.Meter.Close()
 	oldest := api.LagTime{AtLeast: b.partial}
 	for _, s := range b.spans {
-		lag := r.lagTime(s, c.now())
+		lag := r.lagTime(s.Span, c.now())
+		if reachedTransaction := lag != nil && lag.Seconds == 0 && s.blockedFor > 0; reachedTransaction {
+			lag.Seconds = s.blockedFor.Seconds()
+			ages.blockedFor = max(ages.blockedFor, s.blockedFor)
+		}
 		ages.each = append(ages.each, lag)
 		oldest.AtLeast = oldest.AtLeast || lag == nil || lag.AtLeast
 		if lag != nil {

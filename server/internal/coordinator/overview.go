@@ -2,7 +2,9 @@ package coordinator
 
 import (
 	"cmp"
+	"math"
 	"slices"
+	"sort"
 	"strings"
 
 	"github.com/zue-log/zue/net/api"
@@ -48,35 +50,54 @@ func (c *Coordinator) listGroups(caller *broker.Caller, q api.GroupQuery) (list 
 	if err != nil {
 		return list, err
 	}
-	slices.SortStableFunc(found, func(a, b foundGroup) int { return compareGroups(&q, a.GroupSummary, b.GroupSummary) })
+	// These orders depend on the lag times of all groups. For the others, it is enough to measure one page.
+	measuresAll := q.Sort == "lag_time" || q.Sort == "status"
+	if measuresAll {
+		c.judgeGroups(found)
+	}
+	slices.SortStableFunc(found, func(a, b *foundGroup) int { return compareGroups(&q, &a.GroupSummary, &b.GroupSummary) })
 	page := found[min(q.Skip, len(found)):]
 	page = page[:min(q.Limit, len(page))]
+	if !measuresAll {
+		c.judgeGroups(page)
+	}
 	list = api.GroupList{Count: len(found), Groups: []api.GroupSummary{}}
-	bytesLeft := ageBytes // a single batch can exceed a group's share of lagTimeBytes, so limit the total too
 	for _, g := range page {
-		measured := c.measureBacklog(g.backlog, min(lagTimeBytes/len(page), bytesLeft))
-		bytesLeft -= measured.bytesRead
-		g.LagTime = measured.oldest
-		if coversAllTopics := q.Topic == "" && g.Hidden == 0; coversAllTopics {
-			g.LagTrend = c.recentLags.trend(g.current, c.now())
-		}
-		if g.Type == api.ShareGroup {
-			g.FailedJobs = c.countFailedJobs(caller, api.JobQuery{Group: g.Name, Topic: q.Topic})
+		if q.Topic != "" {
+			g.LagTrend = nil // it covers all topics
 		}
 		list.Groups = append(list.Groups, g.GroupSummary)
 	}
 	return list, nil
 }
 
-// foundGroup is a group in a list, with what is needed to measure its lag as a time, and the trend of its lag.
+// foundGroup is a group in a list, with what is needed to measure its lag as a time, its trend and its status.
 type foundGroup struct {
 	api.GroupSummary
+	totals  groupTotals
 	backlog backlog
-	current hashedLag
+	current hashedLag // of all topics
+}
+
+// judgeGroups fills in the lag time, the trend and the health of groups. Those that lag share the budget for reading
+// records. If it does not suffice, the groups with the smallest lag get no lag time.
+func (c *Coordinator) judgeGroups(all []*foundGroup) {
+	byLag := slices.SortedStableFunc(slices.Values(all), func(a, b *foundGroup) int { return cmp.Compare(b.Lag, a.Lag) })
+	lagging := sort.Search(len(byLag), func(i int) bool { return byLag[i].Lag == 0 })
+	bytesLeft := ageBytes // a single batch can exceed a group's share of lagTimeBytes, so limit the total too
+	for _, g := range byLag {
+		ages := c.measureBacklog(g.backlog, min(lagTimeBytes/max(lagging, 1), bytesLeft))
+		bytesLeft -= ages.bytesRead
+		g.LagTime = ages.oldest
+		if g.Hidden == 0 {
+			g.LagTrend = c.recentLags.trend(g.current, c.now())
+		}
+		g.GroupHealth = g.totals.judge(g.Name, &ages, g.LagTrend)
+	}
 }
 
 // findGroups returns all groups that match a query and that the caller may describe.
-func (c *Coordinator) findGroups(caller *broker.Caller, q *api.GroupQuery) (found []foundGroup, err error) {
+func (c *Coordinator) findGroups(caller *broker.Caller, q *api.GroupQuery) (found []*foundGroup, err error) {
 	all, err := c.List(caller)
 	if err != nil {
 		return nil, err
@@ -85,6 +106,7 @@ func (c *Coordinator) findGroups(caller *broker.Caller, q *api.GroupQuery) (foun
 	c.measuring.Lock()
 	defer c.measuring.Unlock()
 	search := strings.ToLower(q.Search)
+	topics := newTopicBounds(caller)
 	for _, d := range all {
 		onEarlierPage := q.After != "" && d.Name <= q.After
 		if onEarlierPage || !strings.Contains(strings.ToLower(d.Name), search) {
@@ -94,32 +116,29 @@ func (c *Coordinator) findGroups(caller *broker.Caller, q *api.GroupQuery) (foun
 		if err != nil {
 			return nil, err
 		}
-		offsets := inTopic(g.offsets, q.Topic)
-		if q.Topic != "" && len(offsets) == 0 {
+		current := hashLag(d.Name, g.offsets)
+		g = g.inTopic(q.Topic)
+		if q.Topic != "" && len(g.topics) == 0 {
 			continue
 		}
-		topics := topicsOf(offsets)
+		totals := c.totalsOf(caller, d.Name, &g, topics)
 		summary := api.GroupSummary{
 			Name:    d.Name,
 			Type:    d.Kind.String(),
 			State:   string(d.State),
 			Members: g.members,
-			Lag:     totalLag(offsets),
+			Lag:     totals.lag,
 			// Copy the names, so that the rest of the array can be garbage collected.
-			Topics: append([]string{}, topics[:min(len(topics), maxShownTopics)]...),
-			Hidden: g.hidden,
+			Topics:     append([]string{}, g.topics[:min(len(g.topics), maxShownTopics)]...),
+			Hidden:     g.hidden,
+			FailedJobs: totals.failed,
 		}
-		for _, o := range offsets {
-			if o.Queue != nil {
-				summary.FailingJobs += o.Queue.Failing
-			}
-		}
-		found = append(found, foundGroup{summary, backlogOf(offsets, maxPartitionLags), hashLag(d.Name, offsets)})
+		found = append(found, &foundGroup{summary, totals, backlogOf(g.offsets, maxPartitionLags), current})
 	}
 	return found, nil
 }
 
-func compareGroups(q *api.GroupQuery, a, b api.GroupSummary) int {
+func compareGroups(q *api.GroupQuery, a, b *api.GroupSummary) int {
 	if q.Descending {
 		a, b = b, a
 	}
@@ -130,13 +149,25 @@ func compareGroups(q *api.GroupQuery, a, b api.GroupSummary) int {
 		return cmp.Compare(a.Members, b.Members)
 	case "lag":
 		return cmp.Compare(a.Lag, b.Lag)
+	case "lag_time":
+		return compareLagTimes(a, b)
+	case "status":
+		// Groups with problems count as the worst, so that one page shows them all.
+		byProblems := cmp.Compare(min(len(a.Problems), 1), min(len(b.Problems), 1))
+		return cmp.Or(byProblems, cmp.Compare(severity(a.Status), severity(b.Status)), compareLagTimes(a, b))
 	}
 	return cmp.Compare(a.Name, b.Name)
 }
 
-// inTopic filters offsets in place, and returns those in the given topic. If topic is "", it returns all of them.
-func inTopic(offsets []groupOffset, topic string) []groupOffset {
-	return slices.DeleteFunc(offsets, func(o groupOffset) bool { return topic != "" && o.Topic != topic })
+// compareLagTimes orders groups by their lag time. An unknown time comes after 0, and before all other times.
+func compareLagTimes(a, b *api.GroupSummary) int {
+	seconds := func(g *api.GroupSummary) float64 {
+		if g.LagTime == nil {
+			return math.SmallestNonzeroFloat64
+		}
+		return g.LagTime.Seconds
+	}
+	return cmp.Or(cmp.Compare(seconds(a), seconds(b)), cmp.Compare(a.Lag, b.Lag))
 }
 
 // topicsOf returns the topics of offsets, sorted.
@@ -162,35 +193,47 @@ func (c *Coordinator) describeGroup(caller *broker.Caller, s api.GroupSelection)
 		return g, err
 	}
 	permissions := groupPermissions(caller, &d, seen) // before inTopic overwrites seen.offsets
-	offsets := inTopic(seen.offsets, s.Topic)
+	var trend *api.LagTrend
+	if seen.hidden == 0 {
+		trend = c.recentLags.trend(hashLag(s.Group, seen.offsets), c.now())
+	}
+	seen = seen.inTopic(s.Topic)
+	offsets := seen.offsets
+	topics := newTopicBounds(caller)
+	totals, uncommitted := c.totalsOf(caller, s.Group, &seen, topics), topics.listUncommitted(&seen)
 	members, truncated := membersOf(caller, &d)
 	g = api.Group{
 		Name:       s.Group,
 		Type:       d.Kind.String(),
 		State:      string(d.State),
 		Protocol:   d.Protocol,
-		Lag:        totalLag(offsets),
+		Lag:        totals.lag,
 		Members:    members,
 		Hidden:     seen.hidden,
 		LagSamples: []api.LagSample{},
 		Offsets:    []api.GroupOffset{},
 		Truncated:  truncated || len(offsets) > api.MaxGroupOffsets,
+
+		Uncommitted: uncommitted[:min(len(uncommitted), api.MaxGroupOffsets)],
+		FailedJobs:  totals.failed,
 	}
 	// A sample is the lag of all topics together, so it is shown only to a caller that may describe them all.
 	if g.Hidden == 0 {
 		g.LagSamples = c.recentLags.of(s.Group)
 	}
-	if g.Hidden == 0 && s.Topic == "" {
-		g.LagTrend = c.recentLags.trend(hashLag(s.Group, offsets), c.now())
+	if s.Topic == "" {
+		g.LagTrend = trend
 	}
 	g.Permissions = permissions
 	hasDeadLetters := d.Kind == groups.Share && seen.deadLetterTopic != ""
 	if hasDeadLetters && caller.Allows(api.PermissionDescribe, seen.deadLetterTopic) {
 		g.DeadLetterTopic = seen.deadLetterTopic
 	}
-	g.LagTime = c.addLagTimes(offsets)
+	ages := c.addLagTimes(offsets)
+	g.LagTime = ages.oldest
+	g.GroupHealth = totals.judge(s.Group, &ages, trend)
 	var queues []*QueueState
-	memory := len(g.Members) * jsonItemMemory
+	memory := (len(g.Members) + len(g.Uncommitted)) * jsonItemMemory
 	for _, o := range offsets[:min(len(offsets), api.MaxGroupOffsets)] {
 		// The offsets' metadata is returned only to a request for a single topic.
 		if s.Topic == "" {
@@ -200,7 +243,7 @@ func (c *Coordinator) describeGroup(caller *broker.Caller, s api.GroupSelection)
 			queues = append(queues, o.queue)
 		}
 		g.Offsets = append(g.Offsets, o.GroupOffset)
-		memory += jsonItemMemory + escapeFactor*len(o.Metadata)
+		memory += jsonItemMemory + escapeFactor*(len(o.Metadata)+len(o.BlockedBy))
 	}
 	if !caller.Meter.TryTake(memory) { // waiting would hold g in memory that is not accounted for
 		return api.Group{}, limit.ErrExhausted
@@ -215,8 +258,8 @@ func (c *Coordinator) describeGroup(caller *broker.Caller, s api.GroupSelection)
 }
 
 // addLagTimes sorts offsets by their lag, in descending order, and sets their LagTime as far as it can be measured. It
-// returns the lag time of all offsets together.
-func (c *Coordinator) addLagTimes(offsets []groupOffset) *api.LagTime {
+// returns the measurement of all offsets together.
+func (c *Coordinator) addLagTimes(offsets []groupOffset) backlogAges {
 	measured := c.measureBacklog(backlogOf(offsets, lagTimeBytes/minAgeBytes), lagTimeBytes)
 	for i := range offsets {
 		if i < len(measured.each) {
@@ -225,7 +268,7 @@ func (c *Coordinator) addLagTimes(offsets []groupOffset) *api.LagTime {
 			offsets[i].LagTime = &api.LagTime{}
 		}
 	}
-	return measured.oldest
+	return measured
 }
 
 // groupPermissions returns what the caller may do with a group.

@@ -13,6 +13,7 @@ import (
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/groups"
+	"github.com/zue-log/zue/server/internal/txn"
 )
 
 // resetGroup resets a group's offsets, like kafka-consumer-groups --reset-offsets. The reset is atomic, except that a
@@ -42,6 +43,9 @@ func (c *Coordinator) resetGroup(caller *broker.Caller, r api.Reset) (result api
 		return result, err
 	}
 	result.Offsets = changesOf(old, offsets)
+	if result.Effect, err = c.effectOf(r.Group, isShareGroup, offsets); err != nil {
+		return result, c.groupError(err)
+	}
 	switch {
 	case r.DryRun:
 		result.HasMembers = len(d.Members) > 0
@@ -87,6 +91,30 @@ func changesOf(old progress, offsets []Offset) (changes []api.ResetOffset) {
 		})
 	}
 	return changes
+}
+
+// effectOf returns what a reset to new offsets, whose partitions must have been resolved, would mean for a group.
+func (c *Coordinator) effectOf(group string, isShareGroup bool, offsets []Offset) (*api.ResetEffect, error) {
+	return tryPeek(c, func(m *txn.Machine, _ time.Time) *api.ResetEffect {
+		var e api.ResetEffect
+		for _, o := range offsets {
+			to := uint64(o.Next)
+			u, _ := c.node.Catalog().Usage(o.Partition.Number()) // it is empty if the topic was just deleted
+			e.Lag += u.End - min(to, u.End)
+			if isShareGroup {
+				repeated, failed, skipped := m.Shares.PreviewMove(group, o.Partition.Number(), to, u.Start)
+				e.Repeated += repeated
+				e.ClearedFailedJobs += failed
+				e.Skipped += skipped
+				continue
+			}
+			old, _ := m.Offset(group, o.partition()) // without an offset, all records are unread
+			from := min(max(uint64(max(old.Next, 0)), u.Start), u.End)
+			e.Repeated += from - min(to, from)
+			e.Skipped += to - min(to, from)
+		}
+		return &e
+	})
 }
 
 // planReset computes the offsets that a reset would commit, without changing anything. base holds the group's current

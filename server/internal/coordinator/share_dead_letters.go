@@ -61,17 +61,20 @@ func (c *Coordinator) deliverable(m *txn.Machine, group string, all []share.Dead
 	})
 }
 
+// deadLetterFailure is the last failed attempt to write a share group's dead letters.
+type deadLetterFailure struct {
+	err     error
+	kind    errcode.Kind
+	retryAt time.Time
+}
+
 // writeDeadLetters runs until the server stops, and writes the dead letters that were not written together with an
 // acknowledgement, for example after a lock timeout. It logs a group's failure only when the error code changes.
 func (c *Coordinator) writeDeadLetters() {
-	type failure struct {
-		kind    errcode.Kind
-		retryAt time.Time
-	}
-	failures := map[string]failure{}
+	failures := map[string]deadLetterFailure{}
 	for c.scheduler.Sleep(c.limits.Stopping, deadLetterInterval) == nil {
 		waiting := c.UnwrittenDeadLetters()
-		maps.DeleteFunc(failures, func(group string, _ failure) bool { return waiting[group] == 0 })
+		maps.DeleteFunc(failures, func(group string, _ deadLetterFailure) bool { return waiting[group] == 0 })
 		for _, group := range slices.Sorted(maps.Keys(waiting)) {
 			last, failed := failures[group]
 			if c.now().Before(last.retryAt) || c.limits.Stopping.Err() != nil {
@@ -87,9 +90,9 @@ func (c *Coordinator) writeDeadLetters() {
 				c.logger.Warn("cannot write dead letters; their records stay pending",
 					"group", group, "records", waiting[group], "err", err)
 			}
-			failures[group] = failure{kind, c.now().Add(deadLetterRetry)}
+			failures[group] = deadLetterFailure{err, kind, c.now().Add(deadLetterRetry)}
 		}
-		c.failingDeadLetters.Store(int64(len(failures)))
+		c.deadLetterFailures.Store(new(maps.Clone(failures)))
 	}
 }
 

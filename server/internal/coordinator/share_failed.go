@@ -142,20 +142,6 @@ func (c *Coordinator) queriedPartitions(
 	return queues, nil
 }
 
-// countFailedJobs returns the number of jobs that listFailedJobs would list, or 0 if the state is not loaded.
-func (c *Coordinator) countFailedJobs(caller *broker.Caller, query api.JobQuery) uint64 {
-	queues, _ := c.queriedPartitions(caller, api.PermissionDescribe, query)
-	return peek(c, func(m *txn.Machine, _ time.Time) (count uint64) {
-		for _, q := range queues {
-			failures, _ := m.Shares.Failures(query.Group, q.Partition.Number())
-			for _, f := range failures {
-				count += f.End - f.First
-			}
-		}
-		return count
-	})
-}
-
 // listFailedJobs returns the offsets on which a share group has given up, whether dead-lettered or dropped.
 func (c *Coordinator) listFailedJobs(caller *broker.Caller, query api.JobQuery) (api.FailedJobs, error) {
 	queues, result, err := c.findFailedJobs(caller, api.PermissionDescribe, query)

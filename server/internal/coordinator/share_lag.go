@@ -21,26 +21,31 @@ type QueueState struct {
 	api.QueueState
 	// backlog is the range from the first unfinished offset to the end. Its first record gives the age of the lag.
 	backlog broker.Span
+	failed  uint64 // the jobs that were given up on, with or without a dead letter
+	notDue  uint64 // the jobs whose retry delay has not ended
 }
 
 // shareGroupProgress returns a share group's start offset and lag in each partition that the caller may describe. It
 // does not measure the ages of records.
 func (c *Coordinator) shareGroupProgress(caller *broker.Caller, group string) (g progress) {
 	queues, hidden, _ := c.sharePartitionsOf(caller, group) // fails only if no groups are loaded; g is then empty
-	committed := peek(c, func(m *txn.Machine, _ time.Time) bool {
-		g.members = m.Size(group).Members
+	notDue := make([]uint64, len(queues))
+	committed := peek(c, func(m *txn.Machine, now time.Time) bool {
 		c.fillShareProgress(m, group, queues)
-		settings := m.Shares.Settings(group)
-		g.deadLetterTopic = settings.DeadLetters.Topic
-		return settings.ReadCommitted
+		for i := range queues {
+			notDue[i] = m.Shares.AwaitingDelay(now, group, queues[i].Partition.Number())
+		}
+		return m.Shares.Settings(group).ReadCommitted
 	})
 	g.hidden = hidden
-	for _, q := range queues {
+	for i, q := range queues {
 		if q.Exists {
 			state := &QueueState{
 				QueueState: api.QueueState{
 					Locked: q.Locked, Delayed: q.Delayed, Failing: q.Failing, Dropped: q.Dropped, Dead: q.Dead,
 				},
+				failed: q.Dropped + q.DeadLettered,
+				notDue: notDue[i],
 				backlog: broker.Span{
 					Partition: broker.Numbered(q.Partition.Number()),
 					From:      q.Start,
@@ -48,14 +53,21 @@ func (c *Coordinator) shareGroupProgress(caller *broker.Caller, group string) (g
 					Committed: committed,
 				},
 			}
-			g.offsets = append(g.offsets, groupOffset{queue: state, GroupOffset: api.GroupOffset{
-				Topic:     q.Partition.Topic(),
-				Partition: q.Partition.Index(),
-				Offset:    q.Start,
-				EndOffset: q.End,
-				Lag:       q.Backlog,
-				Queue:     &state.QueueState,
-			}})
+			blocked := q.Bounds.End - q.End
+			g.offsets = append(g.offsets, groupOffset{
+				GroupOffset: api.GroupOffset{
+					Topic:     q.Partition.Topic(),
+					Partition: q.Partition.Index(),
+					Offset:    q.Start,
+					EndOffset: q.Bounds.End,
+					Lag:       q.Backlog + blocked,
+					Queue:     &state.QueueState,
+					Blocked:   blocked,
+				},
+				queue:      state,
+				readable:   state.backlog,
+				hasRecords: q.Bounds.End > q.Bounds.Start,
+			})
 		}
 	}
 	return g
@@ -156,7 +168,7 @@ func LargestCounts(counts map[string]int) (all []GroupCount) {
 }
 
 // FailingDeadLetters returns the number of groups whose last attempt to write dead letters has failed.
-func (c *Coordinator) FailingDeadLetters() int { return int(c.failingDeadLetters.Load()) }
+func (c *Coordinator) FailingDeadLetters() int { return len(*c.deadLetterFailures.Load()) }
 
 // FailingJobs returns, by share group, the number of jobs that keep failing and are retried without a limit. It returns
 // nil on a follower, and checks no permissions.

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/zue-log/zue/net/api"
+	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/statelog"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/errcode"
@@ -47,6 +48,8 @@ type Queue struct {
 	share.Progress
 	// End is the offset up to which the group may read. Backlog counts the offsets before it that are not done.
 	End, Backlog uint64
+	// Bounds has the partition's offsets, from which End was derived.
+	Bounds catalog.Usage
 	// Err is why the request was refused for this partition alone.
 	Err error
 }
@@ -77,6 +80,7 @@ func (c *Coordinator) fillShareProgress(m *txn.Machine, group string, queues []Q
 			continue
 		}
 		q.Progress, q.Exists = m.Shares.Progress(group, q.Partition.Number(), b.Start)
+		q.Bounds = b.Usage
 		bounds := share.Partition{Stable: b.LastStableOffset, End: b.End}
 		q.End = bounds.ReadableEnd(&settings) // depends on the group's isolation level
 		q.Backlog = q.Progress.Backlog(q.End)

@@ -199,6 +199,20 @@ func (m *Machine) Offsets(group string) map[Partition]Offset {
 	return offsets
 }
 
+// Lost returns, by group, the number of offsets between the group's committed offsets and the log start offsets, which
+// logStartOf returns. Groups without any are omitted.
+func (m *Machine) Lost(logStartOf func(partition uint32) uint64) map[string]int {
+	counts := map[string]int{}
+	for name, g := range m.offsets {
+		for _, o := range g.byPartition {
+			if start := int64(logStartOf(o.partitionNumber)); 0 <= o.Next && o.Next < start {
+				counts[name] += int(start - o.Next)
+			}
+		}
+	}
+	return counts
+}
+
 // CommitRequest is an OffsetCommit or TxnOffsetCommit request.
 type CommitRequest struct {
 	// Sender has a negative generation if it is not a member. Commit accepts that only for an empty group.

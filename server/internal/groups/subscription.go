@@ -79,6 +79,27 @@ func (m *Machine) Subscribed(group string, partitions []Partition) (map[string]b
 	return subscribed, nil
 }
 
+// SubscribedTopics returns the names to which a group's members subscribe, as far as they can be determined. The
+// topics need not exist.
+func (m *Machine) SubscribedTopics(group string) map[string]bool {
+	topics := map[string]bool{}
+	for _, o := range m.Shares.Members(group) {
+		for _, topic := range o.Topics {
+			topics[topic] = true
+		}
+	}
+	switch g := m.groups[group]; {
+	case g == nil || g.protocolType != consumerType:
+	case g.consumers != nil:
+		g.consumers.visitTopics(func(topic string) { topics[topic] = true })
+	default:
+		for _, o := range g.members {
+			o.visitTopics(g.protocol, func(topic []byte) { topics[string(topic)] = true })
+		}
+	}
+	return topics
+}
+
 // markTopics sets each existing key of topics to true if a member subscribes to that topic. It returns false if the
 // topics of a member cannot be determined.
 func (g *group) markTopics(topics map[string]bool) bool {

@@ -338,6 +338,21 @@ func (q *queue) failingCount() int {
 	return n
 }
 
+// AwaitingDelay returns the number of a share-partition's offsets whose retry is not due yet. [Progress.Delayed] also
+// counts those that are due, until a worker takes them.
+func (m *Machine) AwaitingDelay(now time.Time, name string, partition uint32) (n uint64) {
+	q := m.queue(name, partition)
+	if q == nil || q.parked.countByState[delayed] == 0 {
+		return 0
+	}
+	for _, s := range q.parked.spans {
+		if s.state == delayed && s.due > now.Sub(m.loadedAt) {
+			n += s.length()
+		}
+	}
+	return n
+}
+
 // hasRetryDue reports whether any of the partition's records that wait for a retry has reached the end of its delay. If
 // all must wait longer, it schedules a tick to check again.
 func (q *queue) hasRetryDue() bool {

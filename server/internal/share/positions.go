@@ -96,6 +96,38 @@ func (q *queue) clearForReset(offset uint64) {
 	q.removeParked(q.parked.find(offset, math.MaxUint64, State.failed)...)
 }
 
+// PreviewMove returns what a reset of a share-partition to offset would do: how many finished offsets it would deliver
+// again, how many of those have failed, and how many unfinished ones from logStart on it would skip.
+func (m *Machine) PreviewMove(name string, partition uint32, offset, logStart uint64) (repeated, failed, skipped uint64) {
+	q := m.queue(name, partition)
+	if q == nil {
+		return 0, 0, overlap(logStart, offset, 0, math.MaxUint64)
+	}
+	repeated = overlap(0, q.deliveredUpTo, offset, math.MaxUint64)
+	countUnfinished := func(first, end uint64) {
+		repeated -= overlap(first, end, offset, q.deliveredUpTo)
+		skipped += overlap(first, end, logStart, offset)
+	}
+	countUnfinished(q.deliveredUpTo, math.MaxUint64)
+	for _, r := range q.inFlight {
+		countUnfinished(r.first, r.end)
+	}
+	for _, s := range q.parked.spans {
+		if s.state.inBacklog() {
+			countUnfinished(s.first, s.end)
+		} else {
+			failed += overlap(s.first, s.end, offset, math.MaxUint64)
+		}
+	}
+	return repeated, failed, skipped
+}
+
+// overlap returns the number of offsets that are both in [first, end) and in [otherFirst, otherEnd).
+func overlap(first, end, otherFirst, otherEnd uint64) uint64 {
+	end = min(end, otherEnd)
+	return end - min(max(first, otherFirst), end)
+}
+
 // checkUnused returns an error if a group, which may be nil, has members or locks.
 func (g *group) checkUnused() error {
 	if g == nil {
@@ -200,7 +232,8 @@ type Progress struct {
 	// Failing counts the pending offsets that have failed at least FailingAfter times, in a group that keeps retrying.
 	Failing int
 	// Dropped counts the offsets that were given up on without a dead letter, and neither redriven nor forgotten since.
-	Dropped uint64
+	// DeadLettered counts such offsets with a dead letter.
+	Dropped, DeadLettered uint64
 }
 
 // Backlog returns a share group's lag in the partition: the unfinished offsets that it has delivered, plus the
@@ -230,6 +263,8 @@ func (q *queue) progress(logStart uint64) Progress {
 		Dead:      q.parked.unwrittenDeadLetters(),
 		Failing:   q.failingCount(),
 		Dropped:   q.droppedCount(),
+
+		DeadLettered: q.parked.countByState[DeadLettered] + q.evictedFailures.deadLettered,
 	}
 	for _, r := range q.inFlight {
 		if r.lock != nil {

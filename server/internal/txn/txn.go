@@ -236,6 +236,15 @@ func (m *Machine) Transactions(now time.Time) []Description {
 	return all
 }
 
+// OpenByProducer describes the open transactions, by producer id.
+func (m *Machine) OpenByProducer(now time.Time) map[int64]Description {
+	open := make(map[int64]Description, len(m.open))
+	for _, e := range m.open {
+		open[e.producer.ID] = e.describe(now)
+	}
+	return open
+}
+
 // Ended counts the transactions that have ended since the state machine was loaded. Aborts includes Timeouts.
 type Ended struct{ Commits, Aborts, Timeouts uint64 }
 

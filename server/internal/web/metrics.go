@@ -107,6 +107,8 @@ type state struct {
 	memberMemory  int64 // bytes used by group members
 	offsetMemory  int64 // bytes used by committed offsets
 	lags          []coordinator.Lag
+	lost          []coordinator.GroupCount       // by consumer group: records that were removed unread
+	uncommitted   []coordinator.GroupCount       // by group: partitions with records, but without an offset
 	deadLetters   []coordinator.GroupCount       // by share group: failed records that await their dead letter
 	dropped       []coordinator.GroupCount       // by share group: failed records that get no dead letter
 	failing       []coordinator.GroupCount       // by share group: records that keep failing
@@ -367,6 +369,19 @@ var (
 		"Sum of a group's committed offsets in a topic, or of a share group's finished offsets. It changes "+
 			"when the group makes progress; only for the groups in zue_group_lag_records.",
 		[]string{"group", "topic"}, nil)
+	blockedRecords = prometheus.NewDesc("zue_group_blocked_records",
+		"The part of zue_group_lag_records that open transactions hold back.", []string{"group", "topic"}, nil)
+	lostRecords = prometheus.NewDesc("zue_group_lost_records",
+		"Records that were removed before a consumer group read them, until the group commits past them; only for "+
+			"the 200 groups with the most, and not if it is 0.",
+		[]string{"group"}, nil)
+	uncommittedPartitions = prometheus.NewDesc("zue_group_uncommitted_partitions",
+		"Partitions of a group's topics that have records, but that its lag leaves out because it has no offset in "+
+			"them; only for the 200 groups with the most, and not if it is 0.",
+		[]string{"group"}, nil)
+	lockedJobs = prometheus.NewDesc("zue_queue_locked_records",
+		"The part of a share group's zue_group_lag_records that workers have locked; not if it is 0.",
+		[]string{"group", "topic"}, nil)
 	queueAge = prometheus.NewDesc("zue_queue_oldest_record_age_seconds",
 		"Age of the oldest record that a share group has not finished, by its timestamp, or 0; only of the "+
 			"partitions in zue_group_partition_lag_records.",
@@ -417,8 +432,11 @@ func (s *Server) state() *state {
 		Usage:     s.options.Monitor.Usage(metricTopics),
 		limits:    s.options.Limits,
 		sentBytes: s.options.SentBytes(),
-		lags:      s.options.Groups.Lags(),
 	}
+	lags, uncommitted := s.options.Groups.Lags()
+	st.lags = lags
+	st.uncommitted = coordinator.LargestCounts(uncommitted)
+	st.lost = coordinator.LargestCounts(s.options.Groups.LostRecords())
 	st.requestMemory, _ = s.options.Limits.Requests.Usage()
 	st.groups = s.options.Groups.CountGroups()
 	st.deadLetters = coordinator.LargestCounts(s.options.Groups.UnwrittenDeadLetters())
@@ -467,14 +485,13 @@ func (c stateCollector) Collect(out chan<- prometheus.Metric) {
 	for class, n := range s.groups {
 		send(groupCount, prometheus.GaugeValue, float64(n), class.Type, class.State)
 	}
-	for _, l := range s.deadLetters {
-		send(deadLetters, prometheus.GaugeValue, float64(l.Records), l.Group)
-	}
-	for _, d := range s.dropped {
-		send(droppedJobs, prometheus.GaugeValue, float64(d.Records), d.Group)
-	}
-	for _, f := range s.failing {
-		send(failingJobs, prometheus.GaugeValue, float64(f.Records), f.Group)
+	for metric, counts := range map[*prometheus.Desc][]coordinator.GroupCount{
+		deadLetters: s.deadLetters, droppedJobs: s.dropped, failingJobs: s.failing,
+		lostRecords: s.lost, uncommittedPartitions: s.uncommitted,
+	} {
+		for _, c := range counts {
+			send(metric, prometheus.GaugeValue, float64(c.Records), c.Group)
+		}
 	}
 	for reason, n := range s.dropTotals {
 		send(dropTotal, prometheus.CounterValue, float64(n), reason.String())
@@ -483,6 +500,10 @@ func (c stateCollector) Collect(out chan<- prometheus.Metric) {
 	for _, g := range s.lags {
 		send(groupLag, prometheus.GaugeValue, float64(g.Lag), g.Group, g.Topic)
 		send(groupPosition, prometheus.GaugeValue, float64(g.Position), g.Group, g.Topic)
+		send(blockedRecords, prometheus.GaugeValue, float64(g.Blocked), g.Group, g.Topic)
+		if g.Locked > 0 {
+			send(lockedJobs, prometheus.GaugeValue, float64(g.Locked), g.Group, g.Topic)
+		}
 		if age, known := g.OldestAge(); known {
 			send(queueAge, prometheus.GaugeValue, age, g.Group, g.Topic)
 		}

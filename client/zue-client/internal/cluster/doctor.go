@@ -12,6 +12,7 @@ import (
 	"github.com/zue-log/zue/internal/health"
 	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/internal/units"
+	"github.com/zue-log/zue/net/api"
 )
 
 func (a *app) doctorCommand() *cobra.Command {
@@ -24,6 +25,7 @@ func (a *app) doctorCommand() *cobra.Command {
   - standbys that lag behind or cannot be promoted
   - damaged data and full disks
   - open transactions that block consumers
+  - consumer groups that have lost unread records
   - jobs that work queues have dropped, or that keep failing
   - limits that clients have reached in the last hour
   - clocks, settings or versions that differ between nodes
@@ -48,8 +50,8 @@ func (a *app) doctor(ctx context.Context, s cli.Server) error {
 		return errMayNotMonitor
 	}
 	found := poll.Problems()
-	if poll.Leader != nil && poll.Leader.FailingJobs > 0 {
-		found = append(found, a.failingGroups(ctx, s)...)
+	if poll.Leader != nil && poll.Leader.MaxFormatLevel >= groupHealthLevel {
+		found = append(found, a.groupProblems(ctx, s)...)
 	}
 	var text strings.Builder
 	for i := range found {
@@ -70,21 +72,32 @@ func (a *app) doctor(ctx context.Context, s cli.Server) error {
 	return err
 }
 
-// failingGroups returns a problem for each share group that has jobs that keep failing, and that the user may describe.
-func (a *app) failingGroups(ctx context.Context, s cli.Server) (found []health.Problem) {
+const (
+	// groupHealthLevel is the highest format level of the first release whose leader reports the problems of groups.
+	groupHealthLevel = 4
+	// reportedGroups limits the groups whose problems doctor prints.
+	reportedGroups = 50
+)
+
+// groupProblems returns the problems of the groups that the user may describe, beginning with the worst.
+func (a *app) groupProblems(ctx context.Context, s cli.Server) (found []health.Problem) {
+	add := func(text string) { found = append(found, health.Problem{Text: text}) }
 	err := a.WithClient(ctx, s, client.Options{}, func(ctx context.Context, c *client.Client) error {
-		for g, err := range c.Groups(ctx, "") {
-			if err != nil {
-				return err
-			}
-			if g.FailingJobs > 0 {
-				found = append(found, health.FailingGroup(&g))
+		query := api.GroupQuery{Sort: "status", Listing: api.Listing{Descending: true, Limit: reportedGroups + 1}}
+		list, err := client.Call(ctx, c, api.ListGroups, query)
+		for i, g := range list.Groups {
+			for _, problem := range g.Problems {
+				if i == reportedGroups {
+					add(`further groups have problems: "zue-client group list" shows them`)
+					break
+				}
+				add(problem)
 			}
 		}
-		return nil
+		return err
 	})
 	if err != nil {
-		a.Warn("find the groups with failing jobs: %v", err)
+		add(fmt.Sprintf("the groups could not be checked (%v): run doctor again", err))
 	}
 	return found
 }

@@ -1,0 +1,235 @@
+package coordinator
+
+import (
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/zue-log/zue/net/api"
+	"github.com/zue-log/zue/server/internal/broker"
+	"github.com/zue-log/zue/server/internal/errcode"
+	"github.com/zue-log/zue/server/internal/groups"
+	"github.com/zue-log/zue/server/internal/txn"
+)
+
+// groupOffset is a group's committed offset and lag in one partition. For a share group, it is the start offset.
+type groupOffset struct {
+	api.GroupOffset
+	queue *QueueState // contains GroupOffset.Queue; nil unless the group is a share group
+
+	readable   broker.Span   // from the first unfinished record up to the open transaction, if any, or to the end
+	blockedFor time.Duration // the age of the open transaction that holds back GroupOffset.Blocked
+	hasRecords bool          // the partition is not empty
+}
+
+// position returns a number that grows whenever the group finishes a record. For a consumer group, it is the committed
+// offset. A share group's start offset would stick at one slow record, so there it is the end offset minus the lag.
+func (o *groupOffset) position() uint64 {
+	if o.Queue != nil {
+		return o.EndOffset - min(o.Lag, o.EndOffset)
+	}
+	return o.Offset
+}
+
+// progress holds a group's member count, and its offsets and lags in the topics that a caller may describe.
+type progress struct {
+	members int
+	offsets []groupOffset // in no order
+	topics  []string      // those with offsets or subscribers, sorted
+	hidden  int           // number of offsets in topics that the caller may not describe
+	partial bool          // the group has offsets in such a topic, or subscribes to one
+
+	// deadLetterTopic is from the group's settings, even if the group is not a share group. The caller may not be
+	// allowed to see it.
+	deadLetterTopic string
+}
+
+// inTopic returns the part of the progress that concerns one topic, or all of it for "". It overwrites g.offsets.
+func (g progress) inTopic(topic string) progress {
+	if topic != "" {
+		g.offsets = slices.DeleteFunc(g.offsets, func(o groupOffset) bool { return o.Topic != topic })
+		g.topics = slices.DeleteFunc(g.topics, func(name string) bool { return name != topic })
+		g.partial = false
+	}
+	return g
+}
+
+var errProgressUnknown = errcode.New(errcode.NotCoordinator, "the leader has changed while it measured the lag: retry")
+
+// confirmedProgress returns a group's offsets and lags. It fails if the coordinator's state was not loaded, or was
+// reloaded during the call, for example at a change of leader. The group would then wrongly appear to have no lag.
+func (c *Coordinator) confirmedProgress(caller *broker.Caller, d *groups.Description) (progress, error) {
+	// peek returns nil if no state is loaded. A reload creates a new machine, so compare the pointers before and after.
+	identify := func(m *txn.Machine, _ time.Time) *txn.Machine { return m }
+	machine := peek(c, identify)
+	g := c.progressOf(caller, d)
+	if machine == nil || peek(c, identify) != machine {
+		return progress{}, errProgressUnknown
+	}
+	return g, nil
+}
+
+// progressOf returns a group's offsets and lags in the topics that the caller may describe. The result is empty if no
+// state machine is loaded.
+func (c *Coordinator) progressOf(caller *broker.Caller, d *groups.Description) (g progress) {
+	caller.BeginFiltering()
+	defer caller.EndFiltering()
+	if d.Kind == groups.Share {
+		g = c.shareGroupProgress(caller, d.Name)
+	} else {
+		g = c.consumerGroupProgress(caller, d.Name)
+	}
+	subscribed := peek(c, func(m *txn.Machine, _ time.Time) map[string]bool {
+		g.members = m.Size(d.Name).Members
+		g.deadLetterTopic = m.Shares.Settings(d.Name).DeadLetters.Topic
+		return m.SubscribedTopics(d.Name)
+	})
+	g.topics = topicsOf(g.offsets)
+	g.partial = g.hidden > 0
+	for name := range subscribed {
+		_, err := caller.Topic(name)
+		if err == nil {
+			g.topics = append(g.topics, name)
+		}
+		g.partial = g.partial || errors.Is(err, errcode.TopicForbidden)
+	}
+	slices.Sort(g.topics)
+	g.topics = slices.Compact(g.topics)
+	c.findBlockingTransactions(caller, g.offsets)
+	return g
+}
+
+// consumerGroupProgress returns a group's committed offsets and lags in the partitions that the caller may describe.
+func (c *Coordinator) consumerGroupProgress(caller *broker.Caller, group string) (g progress) {
+	offsets := peek(c, func(m *txn.Machine, _ time.Time) map[groups.Partition]groups.Offset { return m.Offsets(group) })
+	for p, o := range offsets {
+		b, err := caller.Bounds(broker.Numbered(p.Number))
+		if errors.Is(err, errcode.TopicForbidden) {
+			g.hidden++
+		}
+		if err != nil || o.Next < 0 {
+			continue
+		}
+		next := uint64(o.Next)
+		firstUnread := min(max(next, b.Start), b.End) // deleted records do not count as lag
+		readable := broker.Span{Partition: broker.Numbered(p.Number), From: firstUnread, End: b.End}
+		// A group does not say which isolation level it uses, but only read_uncommitted gets past the last stable offset.
+		if firstUnread <= b.LastStableOffset {
+			readable.End = b.LastStableOffset
+			readable.Committed = true
+		}
+		g.offsets = append(g.offsets, groupOffset{
+			GroupOffset: api.GroupOffset{
+				Topic: p.Topic, Partition: p.Index, Offset: next, Metadata: o.Metadata, EndOffset: b.End,
+				Lag: b.End - firstUnread, Blocked: b.End - readable.End, Lost: b.Start - min(next, b.Start),
+			},
+			readable:   readable,
+			hasRecords: b.End > b.Start,
+		})
+	}
+	return g
+}
+
+// findBlockingTransactions fills in the age and the id of the open transaction for each offset that has blocked records.
+func (c *Coordinator) findBlockingTransactions(caller *broker.Caller, offsets []groupOffset) {
+	var open map[int64]txn.Description
+	for i := range offsets {
+		o := &offsets[i]
+		if o.Blocked == 0 {
+			continue
+		}
+		if open == nil {
+			open = peek(c, (*txn.Machine).OpenByProducer)
+		}
+		producer, found := c.node.Catalog().FirstOpenProducer(o.readable.Partition.Number())
+		t, isOpen := open[producer]
+		if !found || !isOpen { // it has just ended
+			continue
+		}
+		o.blockedFor = max(t.Age, time.Millisecond)
+		if caller.MayUseTransactionalID(api.PermissionDescribe, t.ID) {
+			o.BlockedBy = t.ID
+		}
+	}
+}
+
+func totalLag(offsets []groupOffset) (lag uint64) {
+	for _, o := range offsets {
+		lag += o.Lag
+	}
+	return lag
+}
+
+func totalPosition(offsets []groupOffset) (position uint64) {
+	for i := range offsets {
+		position += offsets[i].position()
+	}
+	return position
+}
+
+// topicBounds finds the partitions in which groups have no offset. It looks at each topic only once, so that many groups
+// with few offsets in a large topic are cheap. It serves one request.
+type topicBounds struct {
+	caller  *broker.Caller
+	byTopic map[string]partitionBounds
+}
+
+// partitionBounds has the offsets of all partitions of a topic.
+type partitionBounds struct {
+	all         []api.UncommittedPartition
+	withRecords int
+}
+
+func newTopicBounds(caller *broker.Caller) topicBounds {
+	return topicBounds{caller, map[string]partitionBounds{}}
+}
+
+func (t topicBounds) of(name string) partitionBounds {
+	p, known := t.byTopic[name]
+	if known {
+		return p
+	}
+	topic, _ := t.caller.VisibleTopic(name) // it is empty if the topic was just deleted
+	for i := range topic.Partitions {
+		b, _ := t.caller.Bounds(topic.Partition(i))
+		p.all = append(p.all, api.UncommittedPartition{Topic: name, Partition: int32(i), StartOffset: b.Start, EndOffset: b.End})
+		if b.End > b.Start {
+			p.withRecords++
+		}
+	}
+	t.byTopic[name] = p
+	return p
+}
+
+// countUncommitted returns the number of partitions of a group's topics that have records, but no offset of the group.
+func (t topicBounds) countUncommitted(g *progress) (n int) {
+	committed, withRecords := map[string]int{}, map[string]int{}
+	for _, o := range g.offsets {
+		committed[o.Topic]++
+		if o.hasRecords {
+			withRecords[o.Topic]++
+		}
+	}
+	for _, name := range g.topics {
+		// The two counts of partitions with records were taken at different moments, so limit their difference.
+		p := t.of(name)
+		n += max(min(p.withRecords-withRecords[name], len(p.all)-committed[name]), 0)
+	}
+	return n
+}
+
+// listUncommitted returns the partitions of a group's topics in which it has no offset, sorted.
+func (t topicBounds) listUncommitted(g *progress) (list []api.UncommittedPartition) {
+	committed := map[partitionName]bool{}
+	for _, o := range g.offsets {
+		committed[partitionName{o.Topic, o.Partition}] = true
+	}
+	for _, name := range g.topics {
+		for _, p := range t.of(name).all {
+			if !committed[partitionName{name, p.Partition}] {
+				list = append(list, p)
+			}
+		}
+	}
+	return list
+}
