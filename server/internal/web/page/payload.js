@@ -34,22 +34,38 @@ function rawBytes(owner, member) {
 // lowerASCII changes the case as the server's search does. Unlike toLowerCase, it keeps the length of the text.
 const lowerASCII = (text) => text.replace(/[A-Z]+/g, (letters) => letters.toLowerCase());
 
-export const contains = (text, search) => Boolean(text && search) && lowerASCII(text).includes(lowerASCII(search));
+/**
+ * matchesOf yields the matches of a search in a text, also those that are written with JSON's escapes.
+ * @param {string | null | undefined} text
+ * @param {string | undefined} search
+ * @returns {Generator<RegExpExecArray>}
+ */
+function* matchesOf(text, search) {
+  if (!text || !search) return;
+  const digits = (unit) => unit.charCodeAt(0).toString(16).padStart(4, "0");
+  const literal = (characters) => characters.replace(/[^]/g, (unit) => "\\u" + digits(unit));
+  // The only spellings of a backslash are escapes, because a choice between one and two would take exponential time.
+  const spellings = (unit) => [JSON.stringify(unit).slice(1, -1), "\\u" + digits(unit), ...(unit === "/" ? ["\\/"] : [])];
+  const escaped = lowerASCII(search).replace(/[^]/g, (unit) => `(?:${[...new Set(spellings(unit))].map(literal).join("|")})`);
+  yield* lowerASCII(text).matchAll(new RegExp(`${literal(lowerASCII(search))}|${escaped}`, "g"));
+}
+
+export const contains = (text, search) => !matchesOf(text, search).next().done;
 
 // marked returns a text in which the matches of a search are marked.
 export function marked(text, search) {
   if (!search) return text;
-  const parts = lowerASCII(text).split(lowerASCII(search), maxMarks + 1).slice(0, -1);
+  const matches = [...matchesOf(text, search).take(maxMarks)];
   let position = 0;
   const take = (length) => text.slice(position, (position += length));
-  return [parts.map((part) => [take(part.length), el("mark", {}, take(search.length))]), text.slice(position)];
+  return [matches.map((match) => [take(match.index - position), el("mark", {}, take(match[0].length))]), text.slice(position)];
 }
 
 // excerpt returns the beginning of a text or, if the search first matches further on, the part with that match.
 export function excerpt(text, search) {
-  const match = search ? lowerASCII(text).indexOf(lowerASCII(search)) : -1;
-  const start = match > leadLength ? match - leadLength : 0;
-  return [start > 0 && "…", marked(text.slice(start, start + previewLength + (search?.length ?? 0)), search)];
+  const [match] = matchesOf(text, search);
+  const start = match?.index > leadLength ? match.index - leadLength : 0;
+  return [start > 0 && "…", marked(text.slice(start, start + previewLength + (match?.[0].length ?? 0)), search)];
 }
 
 // readableText returns the key or value (as named by member) of a record or header as decoded JSON or as text, or else undefined.
