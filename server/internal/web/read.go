@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"net/url"
 	"strconv"
 	"strings"
 	"time"
@@ -16,6 +17,7 @@ import (
 
 	"github.com/zue-log/zue/internal/filter"
 	"github.com/zue-log/zue/internal/recordtext"
+	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/storage/batch"
@@ -48,7 +50,7 @@ type Selection struct {
 	LastEventID string              `header:"Last-Event-ID" pattern:"^([A-Za-z0-9_-]{32})?$" doc:"Like cursor, unless it is empty. It overrides cursor, and both override offset, since and from, of which only one may be given."`
 	Cursor      string              `query:"cursor" pattern:"^[A-Za-z0-9_-]{32}$" patternDescription:"a cursor from an earlier response" doc:"Continue from the cursor of an earlier read of the same topics and partition, on any node."`
 	Offset      optional[int64]     `query:"offset" minimum:"0" doc:"The offset at which to start. Unless it is 0, partition is required if there is more than one."`
-	Since       optional[time.Time] `query:"since" doc:"The first record with at least this timestamp. A duration such as 2h means that long ago."`
+	Since       optional[time.Time] `query:"since" doc:"Only records with at least this timestamp. A duration such as 2h means that long ago. With a cursor, only an absolute time has an effect. With order=newest, the read returns the records before the first such record."`
 	From        string              `query:"from" enum:"start,end" doc:"The default is start, or end with order=newest."`
 	Order       string              `query:"order" enum:"oldest,newest" default:"oldest" doc:"newest reads backwards. A stream cannot do that."`
 	Limit       int                 `query:"limit" minimum:"1" maximum:"10000" default:"100" doc:"The maximum number of records. A response also ends after 16 MiB, or a second of work. A stream cannot have a limit."`
@@ -66,6 +68,8 @@ type recordPage struct {
 	StartCursor string   `json:"start_cursor" doc:"The cursor at which the read began."`
 	Scanned     int      `json:"scanned" doc:"The number of records that the read examined."`
 	Remaining   uint64   `json:"remaining" doc:"The number of offsets that are left in the direction of the read."`
+
+	Since string `json:"since,omitempty" format:"date-time" doc:"The time before which the read has left out records. Pass it as since together with the cursor."`
 
 	FilterErrors int    `json:"filter_errors,omitempty" doc:"The number of examined records on which the filter failed, for example because of a missing field. They do not match."`
 	FilterError  string `json:"filter_error,omitempty" doc:"Why the filter failed on the first of these records."`
@@ -107,6 +111,7 @@ type readRequest struct {
 	*Selection
 	maxWait    time.Duration // the parsed Wait
 	reader     *broker.Reader
+	notBefore  time.Time // earlier records are left out; zero: none
 	search     *recordtext.Search
 	filter     *filter.Filter // nil: any record
 	headMemory int            // bytes of memory reserved for the request line, the headers and the filter
@@ -150,6 +155,9 @@ func (x *session) read(topics []string, s *Selection) (err error) {
 	backward := s.Order == "newest"
 	if err := r.seek(backward); err != nil {
 		return err
+	}
+	if !backward {
+		r.notBefore = r.earliestTime()
 	}
 	r.codec.caller = &x.caller
 	r.afterLastScanned = r.reader.Cursor()
@@ -203,6 +211,20 @@ func (r *readRequest) seek(backward bool) error {
 		return r.reader.SeekEnd()
 	}
 	return r.reader.SeekStart()
+}
+
+// earliestTime returns the time before which a forward read leaves out records, or zero. Seeking is not enough, because
+// the log can have old records of one partition after new records of another.
+func (r *readRequest) earliestTime() time.Time {
+	if r.Since.set && (r.Cursor != "" || r.LastEventID != "") {
+		// A duration now means a later time than in the first request, so a client that was away would miss records.
+		// Only RequestURI still has the duration: in URL, it has been replaced with a time.
+		sent, _ := url.ParseRequestURI(r.request.RequestURI) // the request was parsed in the same way
+		if _, err := units.ParseInstant(sent.Query().Get("since"), nil); err != nil {
+			return time.Time{}
+		}
+	}
+	return r.Since.value
 }
 
 // cursor returns where the client should continue. After a failure to decode or filter a record, the reader is already
@@ -277,6 +299,9 @@ func (r *readRequest) writePage(backward bool) (err error) {
 	}
 	w.body = fmt.Appendf(w.buffer(), `],"cursor":"%s","start_cursor":"%s","scanned":%d,"remaining":%d`,
 		appendCursor(nil, r.cursor()), appendCursor(nil, startCursor), r.scanned, remaining)
+	if !r.notBefore.IsZero() {
+		w.body = fmt.Appendf(w.body, `,"since":"%s"`, r.notBefore.UTC().Format(time.RFC3339Nano))
+	}
 	w.body = append(r.appendFilterErrors(w.body), "}\n"...)
 	return nil
 }
@@ -423,10 +448,11 @@ func (r *readRequest) recordWriter(prefix func([]byte) []byte, suffix string) br
 	return func(topic string, partition int, stored *batch.Record) bool {
 		defer r.Meter.Keep(r.Meter.Taken())
 		rec := recordtext.Record{Record: *stored, Topic: topic, Partition: partition}
-		if !r.Raw {
+		inTime := r.notBefore.IsZero() || !time.UnixMilli(rec.Timestamp).Before(r.notBefore)
+		if inTime && !r.Raw {
 			r.codec.decodeRecord(&rec)
 		}
-		matches := r.codec.failure == nil && r.search.Matches(rec.Readable()) && r.passesFilter(&rec)
+		matches := inTime && r.codec.failure == nil && r.search.Matches(rec.Readable()) && r.passesFilter(&rec)
 		if r.codec.failure != nil {
 			return false
 		}

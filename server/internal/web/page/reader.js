@@ -28,7 +28,7 @@ export class Reader {
   #following = null;
   #firstResponse = Promise.withResolvers();
 
-  // selection has the parameters partition, search, filter and cut of the API. position has the order and the point of the first request.
+  // selection has the parameters partition, search, filter, since and cut of the API. position has the order and the point of the first request.
   constructor(topic, selection, position, onChange) {
     this.resource = path("topics", topic, "records");
     this.selection = selection;
@@ -42,7 +42,7 @@ export class Reader {
 
   // selective is true if the server leaves out records, so that a page can take many requests.
   get selective() {
-    return Boolean(this.selection.search || this.selection.filter);
+    return Boolean(this.selection.search || this.selection.filter || this.selection.since);
   }
 
   get reading() {

@@ -51,16 +51,15 @@ export function recordsTab(view, name) {
 }
 
 // position converts a view's URL parameters to the read order and starting point of its first API request.
-function position({ from, offset, time, cursor, back }) {
+function position({ from, offset, cursor, back }) {
   const order = Boolean(from) === Boolean(back) ? "newest" : "oldest";
   if (cursor) return { order, cursor };
   if (from === "offset") return { order, offset };
-  if (from === "time") return { order, since: time };
   return { order };
 }
 
 // selection returns a key that is equal for any two sets of parameters that select the same records.
-const selection = (parameters) => JSON.stringify([kept(parameters), parameters.from, position(parameters)]);
+const selection = (parameters) => JSON.stringify([kept(parameters), parameters.from, parameters.time, position(parameters)]);
 
 // kept returns the parameters that stay when the user changes the position.
 const kept = ({ partition, search, filter, columns }) => ({ partition, search, filter, columns });
@@ -138,8 +137,8 @@ export class RecordBrowser {
 
   // query returns the parameters of the API that select the records.
   #query() {
-    const { partition, search, filter } = this.view.parameters;
-    return { partition, search, filter: this.layout.filter ?? filter };
+    const { partition, search, filter, from, time } = this.view.parameters;
+    return { partition, search, filter: this.layout.filter ?? filter, since: from === "time" ? time : undefined };
   }
 
   // download saves the whole result, from its first page on. It first applies what the user has typed.
@@ -147,8 +146,8 @@ export class RecordBrowser {
     const form = $("form", this.root);
     if (this.#edited) form.requestSubmit();
     if (this.#edited) return; // the browser shows which field is invalid
-    const { from, offset, time } = this.view.parameters;
-    openDownload(this.view, this.topic, this.#query(), position({ from, offset, time }));
+    const { from, offset } = this.view.parameters;
+    openDownload(this.view, this.topic, this.#query(), position({ from, offset }));
   }
 
   // typed returns the parameters that select records, as the user has typed them.
@@ -260,7 +259,9 @@ function streamStatus({ following, connected, followedCount }) {
 
 function pager(view, reader) {
   const { from, cursor, back } = view.parameters;
-  const to = (point, backwards) => point && view.link({ cursor: point, back: backwards ? "true" : null, live: null, record: null });
+  // A backward read is not limited to a time, so its address must not claim one.
+  const backwardsLink = { back: "true", ...(from === "time" && { from: "oldest", time: null }) };
+  const to = (point, backwards) => point && view.link({ cursor: point, live: null, record: null, ...(backwards ? backwardsLink : { back: null }) });
   const atFirstRecord = !cursor && (!from || from === "oldest");
   const onwards = reader.remaining > 0 && to(reader.cursor, back);
   const reverse = !atFirstRecord && to(reader.startCursor, !back);
