@@ -324,7 +324,7 @@ func TestFilterColumnsAndDownload(t *testing.T) {
 	rows, err := csv.NewReader(bytes.NewReader(b.download("orders.csv"))).ReadAll()
 	require.NoError(t, err)
 	require.Equal(t, [][]string{
-		{"partition", "offset", "timestamp", "key", "value.id", "value.customer.name", `value.customer["a,b"]`, `headers["trace-id"]`},
+		{byteOrderMark + "partition", "offset", "timestamp", "key", "value.id", "value.customer.name", `value.customer["a,b"]`, `headers["trace-id"]`},
 		{"0", "119", "2026-01-05T10:00:00.000Z", "key-119", "9007199254741112", `'=Ada, "119"`, "true", "span-119"},
 	}, rows)
 	b.see("#notice", "more records may match")

@@ -4,7 +4,7 @@ import { $, el, patch, quiet } from "./dom.js";
 import { checkbox, checkedValues, openForm } from "./form.js";
 import { time } from "./format.js";
 import { fieldPath, fieldsOf, unquote } from "./json.js";
-import { contains, excerpt, preview, readableText } from "./payload.js";
+import { contains, excerpt, isText, plainText, preview, readableText } from "./payload.js";
 import { recordId } from "./record.js";
 import { go } from "./view.js";
 
@@ -20,10 +20,11 @@ const knownFields = new WeakMap();
 export function fields(record) {
   if (!knownFields.has(record)) {
     const members = ["value", "key"].flatMap((member) => fieldsOf(readableText(record, member) ?? "", member));
-    const headers = (record.headers ?? []).filter((h) => typeof h.key === "string" && typeof h.value === "string");
+    const headers = (record.headers ?? []).filter((h) => typeof h.key === "string");
+    const textOf = (json, content = unquote(json)) => (isText(content) ? content : json);
     knownFields.set(record, new Map([
-      ...members.map(([path, json]) => [path, unquote(json)]),
-      ...headers.map((h) => [fieldPath("headers", h.key), h.value]),
+      ...members.map(([path, json]) => [path, textOf(json)]),
+      ...headers.map((h) => [fieldPath("headers", h.key), plainText(h, "value") ?? "null"]),
     ]));
   }
   return knownFields.get(record);
@@ -56,6 +57,8 @@ export function recordColumns(view) {
 function fieldCell(record, path, search) {
   const text = fields(record).get(path);
   if (text !== undefined) return excerpt(text, search);
+  const reason = record[path.match(/^\w*/)[0] + "_decode_error"];
+  if (reason) return el("span", { class: "tag", title: reason }, "not decoded");
   const wasCut = record.size !== undefined;
   return wasCut ? el("span", { class: "tag", title: "Open the record to see all its fields" }, "too large") : quiet("–");
 }
@@ -76,6 +79,7 @@ export function openColumns(view, records) {
   const chosen = chosenFields(view);
   const choices = [...new Set([...chosen, ...records.flatMap((record) => [...fields(record).keys()])])].slice(0, maxChoices);
   patch($(".choices", form), choices.map((path) => checkbox(path, chosen.includes(path))),
+    choices.length === maxChoices && quiet(`This list ends after ${maxChoices} fields.`),
     choices.length === 0 && quiet("These records have neither JSON objects nor headers."));
   form.onchange = () => {
     const full = checkedValues(form).length >= maxColumns;

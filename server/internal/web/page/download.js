@@ -6,7 +6,7 @@ import { $, patch, save } from "./dom.js";
 import { openForm } from "./form.js";
 import { bytes, count, exact } from "./format.js";
 import { stringifyRecord } from "./json.js";
-import { readableText } from "./payload.js";
+import { plainText } from "./payload.js";
 import { notify } from "./view.js";
 
 // maxLength limits the characters of a file, because the browser holds all of it in memory.
@@ -65,18 +65,18 @@ const jsonLines = { head: "", line: (record) => stringifyRecord(record) + "\n" }
 // csv returns the format of RFC 4180, with the given fields instead of the value if there are any.
 function csv(chosen) {
   const row = (cells) => cells.map(csvCell).join(",") + "\r\n";
-  const payload = (record, member) => readableText(record, member) ?? record[member + "_base64"];
-  const values = (record) => (chosen.length > 0 ? chosen.map((field) => fields(record).get(field)) : [payload(record, "value")]);
+  const values = (record) => (chosen.length > 0 ? chosen.map((field) => fields(record).get(field)) : [plainText(record, "value")]);
   return {
-    head: row(["partition", "offset", "timestamp", "key", ...(chosen.length > 0 ? chosen : ["value"])]),
-    line: (record) => row([record.partition, record.offset, record.timestamp, payload(record, "key"), ...values(record)]),
+    // Without a byte order mark, Excel does not read the file as UTF-8.
+    head: "\ufeff" + row(["partition", "offset", "timestamp", "key", ...(chosen.length > 0 ? chosen : ["value"])]),
+    line: (record) => row([record.partition, record.offset, record.timestamp, plainText(record, "key"), ...values(record)]),
   };
 }
 
 function csvCell(value) {
   let text = String(value ?? "");
   // A spreadsheet would run a producer's text as a formula.
-  const isFormula = /^[=+\-@\t\r]/.test(text) && !/^-\d[\d.eE+-]*$/.test(text);
+  const isFormula = /^(\s*[=+\-@]|[\t\r])/.test(text) && !/^-\d+(\.\d+)?(e[+-]?\d+)?$/i.test(text);
   if (isFormula) text = "'" + text;
-  return /[",;\r\n]/.test(text) ? `"${text.replaceAll('"', '""')}"` : text;
+  return /[",;\t\r\n]/.test(text) ? `"${text.replaceAll('"', '""')}"` : text;
 }

@@ -3,8 +3,8 @@
 // maxIndent limits indentation, so that the formatted size of deeply nested JSON does not grow quadratically.
 const maxIndent = 20;
 
-// jsonToken matches a string, an empty object or array, a punctuation mark, or a literal of valid JSON.
-const jsonToken = /"[^"\\]*(?:\\.[^"\\]*)*"|\{\s*\}|\[\s*\]|[{}[\],:]|[^\s{}[\],:"]+/g;
+// jsonToken matches a string, which may be cut off, an empty object or array, a punctuation mark, or a literal of valid JSON.
+const jsonToken = /"[^"\\]*(?:\\.[^"\\]*)*"?|\{\s*\}|\[\s*\]|[{}[\],:]|[^\s{}[\],:"]+/g;
 
 // indent returns the tokens of valid JSON, with new white space between them.
 export function indent(json) {
@@ -45,8 +45,8 @@ export function fieldsOf(json, parent, depth = 1) {
     const end = endOfValue(json, member.lastIndex);
     const path = fieldPath(parent, unquote(match[1]));
     const value = json.slice(member.lastIndex, end);
+    if (/^\s*[,}]/.test(json.slice(end))) fields.push([path, value]); // otherwise the value may be incomplete
     if (value.startsWith("{") && depth < maxFieldDepth) fieldsOf(value, path, depth + 1).forEach((field) => fields.push(field));
-    else if (/^\s*[,}]/.test(json.slice(end))) fields.push([path, value]); // otherwise the value may be incomplete
     member.lastIndex = end;
   }
   return fields;

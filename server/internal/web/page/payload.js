@@ -18,7 +18,7 @@ const leadLength = 24;
 const maxMarks = 200;
 
 const hexPairs = Array.from({ length: 256 }, (_, byte) => byte.toString(16).padStart(2, "0"));
-const hex = (data) => Array.from(data, (byte) => hexPairs[byte]).join(" ");
+const hex = (data, separator = " ") => Array.from(data, (byte) => hexPairs[byte]).join(separator);
 
 function decode(base64) {
   const binary = atob(base64);
@@ -68,17 +68,50 @@ export function excerpt(text, search) {
   return [start > 0 && "…", marked(text.slice(start, start + previewLength + (match?.[0].length ?? 0)), search)];
 }
 
+/**
+ * isText is false for control characters other than tabs, line breaks and a terminal's escapes. Binary data is often valid UTF-8.
+ * @type {(text: unknown) => boolean}
+ */
+export const isText = (text) => typeof text === "string" && !/[\0-\x08\v\f\x0e-\x1a\x1c-\x1f]/.test(text);
+
+/** @type {(owner: object, member: string) => boolean} */
+const isNull = (owner, member) => (owner[member] ?? owner[member + "_base64"]) === undefined;
+
 // readableText returns the key or value (as named by member) of a record or header as decoded JSON or as text, or else undefined.
-export const readableText = (owner, member) => owner[member + "_decoded"] ?? owner[member + "_decoded_prefix"] ?? owner[member] ?? undefined;
+export function readableText(owner, member) {
+  return owner[member + "_decoded"] ?? owner[member + "_decoded_prefix"] ?? (isText(owner[member]) ? owner[member] : undefined);
+}
+
+/**
+ * integerOf reads 4 or 8 bytes as Kafka's IntegerDeserializer or LongDeserializer does. It returns false for other lengths.
+ * @type {(data: Uint8Array) => string | false}
+ */
+function integerOf(data) {
+  const view = new DataView(data.buffer);
+  return (data.length === 4 && String(view.getInt32(0))) || (data.length === 8 && String(view.getBigInt64(0)));
+}
+
+/**
+ * plainText is like readableText, but returns binary data in a form such as "0x0000002a (42)".
+ * @type {(owner: object, member: string) => string | undefined}
+ */
+export function plainText(owner, member) {
+  const text = readableText(owner, member);
+  if (text !== undefined || isNull(owner, member)) return text;
+  const data = rawBytes(owner, member);
+  const integer = integerOf(data);
+  return `0x${hex(data, "")}${integer ? ` (${integer})` : ""}`;
+}
 
 // preview renders the key or value of a record or header for a table cell.
 export function preview(owner, member, { whenNull = "null", search } = {}) {
   const tag = (text, title) => el("span", { class: "tag", title }, text);
   const reason = owner[member + "_decode_error"];
   const text = readableText(owner, member);
-  if (reason || (text === undefined && owner[member + "_base64"] !== undefined)) {
-    const digits = hex(rawBytes(owner, member).subarray(0, previewLength));
-    return [reason ? tag("not decoded", reason) : tag("hex"), " ", digits];
+  if (reason || (text === undefined && !isNull(owner, member))) {
+    const data = rawBytes(owner, member);
+    const integer = integerOf(data); // it comes first, because a narrow column cuts off the end
+    return [integer && `${integer} = `, reason ? tag("not decoded", reason) : tag("hex"), " ", hex(data.subarray(0, previewLength))];
   }
   if (text === undefined) return tag(whenNull);
   if (text === "") return tag("empty");
@@ -89,8 +122,7 @@ export function preview(owner, member, { whenNull = "null", search } = {}) {
 // payload returns the whole key or value of a record, with buttons for its formats. name starts the name of its download.
 export function payload(record, member, { title, name, whenNull, search }) {
   const text = record[member] ?? null;
-  const base64 = record[member + "_base64"];
-  if (text === null && base64 === undefined) return el("div", { id: member }, el("h3", {}, title), el("p", {}, quiet(whenNull)));
+  if (isNull(record, member)) return el("div", { id: member }, el("h3", {}, title), el("p", {}, quiet(whenNull)));
 
   const data = rawBytes(record, member);
   const decoded = record[member + "_decoded"];
@@ -109,15 +141,16 @@ export function payload(record, member, { title, name, whenNull, search }) {
     content.replaceChildren(el("code", {}, formats[format]()));
   };
   if (decoded) choose("Decoded");
-  else if (text === null || reason) choose("Hex");
+  else if (!isText(text) || reason) choose("Hex");
   else choose(formats.JSON && data.length <= maxFormattedBytes ? "JSON" : "Text");
 
   const readable = decoded ?? text;
   const copy = readable !== null && copyButton(() => readable);
   const actions = el("div", { class: "actions" }, buttons, copy, button("Download", () => save([data], `${name}.${member}`), "small"));
   const schema = [schemaLink(record, member), " ", quiet(record[member + "_message"])];
+  const integer = !decoded && !isText(text) && integerOf(data);
   return el("div", { id: member },
-    el("div", { class: "title" }, el("h3", {}, title, " ", quiet(bytes(data.length)), " ", schema), actions),
+    el("div", { class: "title" }, el("h3", {}, title, " ", quiet(bytes(data.length), integer && `, or the integer ${integer}`), " ", schema), actions),
     reason && el("p", { class: "problem" }, `Not decoded: ${reason}`),
     content);
 }

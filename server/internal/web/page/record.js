@@ -4,7 +4,7 @@ import { explain, get, path, Problem } from "./api.js";
 import { button, el, facts } from "./dom.js";
 import { openDialog } from "./form.js";
 import { count, time } from "./format.js";
-import { marked, payload, preview } from "./payload.js";
+import { isText, marked, payload, preview } from "./payload.js";
 import { table } from "./table.js";
 import { go } from "./view.js";
 
@@ -63,7 +63,7 @@ function details(record, search) {
 }
 
 function headers(all, search) {
-  const whole = (header, member) => (header[member] ? marked(header[member], search) : preview(header, member));
+  const whole = (header, member) => (header[member] && isText(header[member]) ? marked(header[member], search) : preview(header, member));
   const columns = [{ title: "Name", cell: (h) => whole(h, "key") }, { title: "Value", cell: (h) => whole(h, "value") }];
   const omitted = all.length - maxHeaderRows;
   return el("div", { id: "headers" },
