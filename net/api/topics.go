@@ -44,7 +44,7 @@ type TopicName struct {
 // TopicUsage holds a topic's size and append rate.
 type TopicUsage struct {
 	Name             string   `json:"name"`
-	Records          uint64   `json:"records" doc:"The number of offsets from the log start offset to the last stable offset, in all partitions."`
+	Records          uint64   `json:"records" doc:"The number of offsets from the log start offset to the last stable offset, in all partitions. It includes the offsets of compacted and aborted records."`
 	Bytes            uint64   `json:"bytes" doc:"The approximate size of these records."`
 	RecordsPerSecond *float64 `json:"records_per_second" doc:"The append rate during the last 5 to 10 s. null if 1,000 other topics are busier."`
 	BytesPerSecond   *float64 `json:"bytes_per_second"`
@@ -89,6 +89,7 @@ type TopicDetails struct {
 // PartitionDetails describes a partition in [TopicDetails].
 type PartitionDetails struct {
 	Partition        int    `json:"partition"`
+	Number           uint32 `json:"number" format:"int64" doc:"Is never used again, so it changes if the topic is deleted and created again."`
 	LogStartOffset   uint64 `json:"log_start_offset"`
 	EndOffset        uint64 `json:"end_offset" doc:"The offset of the next record, and so the next expected_offset."`
 	LastStableOffset uint64 `json:"last_stable_offset" doc:"Reads stop here, at the first record of an open transaction."`

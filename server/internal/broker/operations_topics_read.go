@@ -194,6 +194,7 @@ func describeTopic(c *Caller, in api.TopicName) (out api.TopicDetails, err error
 		}
 		out.Partitions = append(out.Partitions, api.PartitionDetails{
 			Partition:        i,
+			Number:           number,
 			LogStartOffset:   b.Start,
 			EndOffset:        b.End,
 			LastStableOffset: b.LastStableOffset,

@@ -4,7 +4,7 @@ import { get, path } from "./api.js";
 import { chosenFields, fields } from "./columns.js";
 import { $, patch, save } from "./dom.js";
 import { openForm } from "./form.js";
-import { bytes, count, exact } from "./format.js";
+import { bytes, count, exact, moment } from "./format.js";
 import { stringifyRecord } from "./json.js";
 import { plainText } from "./payload.js";
 import { notify } from "./view.js";
@@ -29,8 +29,27 @@ export function openDownload(view, topic, selection, position) {
       result.skipped > 0 && ` The filter skipped ${count(result.skipped, "record")} that it could not evaluate.`,
       result.heldBack && " An open transaction holds back newer records, which are not in the file.");
   });
+  patch($(".contents", form), describeContents(selection, position),
+    view.parameters.cursor && " It does not begin with the page that you see.");
   form.closest("dialog").addEventListener("close", () => closed.abort());
   view.signal.addEventListener("abort", () => closed.abort());
+}
+
+/**
+ * describeContents says which records a download saves.
+ * @param {{partition?: string, search?: string, filter?: string, since?: string}} selection
+ * @param {{order: string, offset?: string}} position
+ * @returns {string}
+ */
+function describeContents({ partition, search, filter, since }, { order, offset }) {
+  const conditions = [search && "your search", filter && "the filter"].filter(Boolean).join(" and ");
+  const records = [
+    partition ? `of partition ${partition}` : "of all partitions",
+    since && `with a time of ${moment(since)} or later`,
+    conditions && `that match ${conditions}`,
+  ].filter(Boolean).join(" ");
+  const range = order === "newest" ? "the newest to the oldest" : `${offset ? `offset ${offset}` : "the oldest"} to the newest`;
+  return `The file will have the records ${records}, from ${range}, up to the limit below.`;
 }
 
 async function readLines({ topic, selection, position, limit, line, report }, signal) {

@@ -8,7 +8,7 @@ import { recordId } from "./record.js";
 import { subjectsOf } from "./subjects.js";
 import { address, notify } from "./view.js";
 
-export function openProduce(view, topic, onStored) {
+export function openProduce(view, topic, reloadList) {
   const form = openForm("produce-form", async (fields) => {
     const record = {
       ...encode("key", fields, fields.key.value ? fields.keyFormat.value : "null"),
@@ -17,14 +17,17 @@ export function openProduce(view, topic, onStored) {
       partition: optionalNumber(fields.partition),
     };
     const body = `{"records":[${stringifyRecord(record)}]}`;
-    const { offsets: [stored] } = await change("POST", path("topics", topic.name, "records"), body);
+    const { offsets: [stored] } = await change("POST", path("topics", topic.name, "records"), body).catch((error) => {
+      if (error.maybeApplied) reloadList?.({ uncertain: true }); // an old list would invite the user to store a duplicate
+      throw error;
+    });
 
     const onRecordsTab = view.names.length === 2;
     const href = address(["topics", topic.name], { ...(onRecordsTab && view.parameters), record: recordId(stored) });
     const position = `partition ${stored.partition}, offset ${stored.offset}`;
     notify("Stored the record at ", topic.permissions.read ? link(href, position) : position, ".");
     view.refresh();
-    onStored?.();
+    reloadList?.();
   });
   form.elements.partition.max = topic.partitions.length - 1;
   form.onchange = () => showFormats(form.elements);

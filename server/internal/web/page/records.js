@@ -30,6 +30,9 @@ export function recordsTab(view, name) {
   const note = el("p", { class: "note" });
   let browser;
   let blockedAt = new Set();
+  let previous; // the topic at the last refresh
+  let awaitsRecord = false; // a record whose request has failed may still be stored
+  const readableEnd = (topic) => topic.partitions.reduce((sum, p) => sum + p.last_stable_offset, 0);
   const show = (topic) => {
     // Most transactions end before the next refresh, and are not worth a note.
     const blocked = blockedPartitions(topic.partitions, view.parameters.partition).map((p) => `${p.partition}-${p.last_stable_offset}`);
@@ -37,7 +40,6 @@ export function recordsTab(view, name) {
       ["An ", link("#/transactions", "open transaction"), " holds back newer records, so they are not in this list yet."]);
     blockedAt = new Set(blocked);
 
-    const wasEmpty = !guide.hidden;
     guide.hidden = !topic.permissions.write || topic.importing || topic.partitions.some((p) => p.end_offset > 0);
     if (!topic.permissions.read) {
       if (!browser) patch(element, "You are not allowed to read the records of this topic.");
@@ -45,9 +47,17 @@ export function recordsTab(view, name) {
     }
     browser ??= new RecordBrowser(view, name, element);
     browser.setPartitions(topic.partitions.length);
-    if (wasEmpty && guide.hidden) browser.reloadUnlessLive();
+    previous ??= topic;
+    const hasGrown = readableEnd(topic) > readableEnd(previous);
+    if (topic.partitions[0].number !== previous.partitions[0].number) browser.restart();
+    else if (hasGrown && (awaitsRecord || previous.records === 0)) reload();
+    previous = topic;
   };
-  return { element: [note, element], below: guide, show, reload: () => browser?.reloadUnlessLive() };
+  const reload = ({ uncertain = false } = {}) => {
+    awaitsRecord = uncertain;
+    browser?.reloadUnlessLive();
+  };
+  return { element: [note, element], below: guide, show, reload };
 }
 
 // position converts a view's URL parameters to the read order and starting point of its first API request.
@@ -108,6 +118,14 @@ export class RecordBrowser {
 
   reloadUnlessLive() {
     if (!this.view.parameters.live && !this.view.signal.aborted) this.#openReader();
+  }
+
+  /** restart shows the first page of a topic that was created again, in which the old cursors and offsets mean nothing. */
+  restart() {
+    this.#selection = null;
+    const { from, time, live } = this.view.parameters;
+    const start = from === "offset" ? { from: "oldest" } : { from, time };
+    go(address(this.view.names, { ...kept(this.view.parameters), ...start, live: live === "on" ? live : null }), { replace: true });
   }
 
   get #live() {
@@ -239,6 +257,7 @@ function drawProgress(root, reader, found) {
 
 function progressText({ scanned, remaining, complete, reading, selective, followedCount }, found) {
   if (remaining === null) return reading && "Reading …";
+  if (!selective && !complete) return `${count(found, "record")} so far`;
   if (!selective) return found === 0 ? "No records" : count(found, "record");
   if (followedCount > 0) return `${exact(found)} found`;
   const text = `${exact(found)} found in ${count(scanned, "record")}`;
