@@ -36,7 +36,7 @@ func TestTopicCommands(t *testing.T) {
 	require.Equal(t, exitOK,
 		at(t, s, "topic alter", "users cleanup.policy=compact,delete retention.ms=7d retention.bytes=1GiB").code)
 	require.Equal(t, ok("0 in partition 3\n"), at(t, s, "append", "--topic orders abc v"))
-	require.Equal(t, ok(`topic    partitions  records  bytes  retention
+	require.Equal(t, ok(`topic    partitions  offsets  bytes  retention
 default  1           0        0 B    forever
 orders   4           1        51 B   forever
 users    1           0        0 B    compact, 7d, 1GiB

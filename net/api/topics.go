@@ -115,6 +115,7 @@ type SettingDetails struct {
 	Overridden bool   `json:"overridden" doc:"The topic overrides the default."`
 
 	Doc            string `json:"doc" doc:"What the setting means."`
+	NoEffect       bool   `json:"no_effect,omitempty" doc:"Zue only stores the value."`
 	Unit           string `json:"unit,omitempty" enum:"milliseconds,bytes"`
 	Values         string `json:"values" doc:"The allowed values, in words."`
 	ValueMeaning   string `json:"value_meaning,omitempty" doc:"Only for a special value, such as -1 for no limit."`

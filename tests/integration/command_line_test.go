@@ -26,7 +26,7 @@ var cheatSheet = map[string]string{
 	"write to one partition, compressed":       `stored 1 record in orders/0, at offset \d\n`,
 	"write a file as one record":               `stored 1 record in .*\n`,
 	"delete a key":                             `stored 1 record in .*\n`,
-	"list topics":                              `topic +partitions +records +bytes +retention\ndefault +1 +0 +0 B +forever\norders +3 +12 +\d+ B +7d\n`,
+	"list topics":                              `topic +partitions +offsets +bytes +retention\ndefault +1 +0 +0 B +forever\norders +3 +12 +\d+ B +7d\n`,
 	"show offsets and settings":                `partition +start +end +bytes\n(\d .*\n){3}\nsetting +value\nretention.ms +7d\n(?s:.*)`,
 	"read a topic, and end":                    `1\n2\n3\n4\n5\n6\na book\na pen\na lamp\nhello\n%PDF\n\n`,
 	"read the last records, and wait for more": `%PDF\n\n`,

@@ -151,7 +151,7 @@ func TestLongLists(t *testing.T) {
 	b.click("Topics")
 	b.click("Show internal topics")
 	b.see("#list", "Hide internal topics")
-	b.click("Records")
+	b.click("Offsets")
 	b.seeColumn("Topic", "__zue_audit internal") // it has recorded each creation
 	b.click("Partitions")
 	b.seeColumn("Topic", "wide", "orders")
@@ -252,7 +252,7 @@ func TestKeyboard(t *testing.T) {
 	b.press("the key" + kb.Tab + kb.Tab + "the value")
 	b.activate("Produce")
 	b.seeColumn("Value", "the value")
-	b.see(".facts", "Partitions\n1", "Records\n1")
+	b.see(".facts", "Partitions\n1", "Offsets\n1")
 
 	b.activate("Offset 0 of partition 0")
 	b.see("#record", "the key", "the value")

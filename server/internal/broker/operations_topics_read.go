@@ -206,26 +206,34 @@ func describeTopic(c *Caller, in api.TopicName) (out api.TopicDetails, err error
 		return out, nil
 	}
 	all, err := c.Settings(t.Name)
-	for _, s := range all {
-		// Omit the settings that have no effect in Zue, unless the topic sets them.
-		if s.Effective || s.Overridden {
-			out.Settings = append(out.Settings, c.describeSetting(t.Name, &s))
+	if err != nil {
+		return out, err
+	}
+	// Apache Kafka does not have these settings, so Settings omits their defaults.
+	for _, extra := range []catalog.Setting{catalog.KeySchemaValidation, catalog.ValueSchemaValidation, catalog.Storage} {
+		name, value := extra.String(), extra.KafkaDefault()
+		if !slices.ContainsFunc(all, func(s Setting) bool { return s.Name == name }) {
+			all = append(all, Setting{Setting: api.Setting{Name: name, Value: value}, Default: value, Effective: true})
 		}
 	}
-	return out, err
+	for _, s := range all {
+		out.Settings = append(out.Settings, c.describeSetting(t.Name, &s))
+	}
+	return out, nil
 }
 
 // describeSetting converts a setting of a topic to the form of the API, and explains it.
 func (c *Caller) describeSetting(topic string, s *Setting) api.SettingDetails {
 	doc := DocOf(s.Name)
 	setting, _ := catalog.FindSetting(s.Name) // the name comes from the catalog
-	fixed := wire.IsAuditTopic(topic) && setting != catalog.RetentionMillis
+	fixed := setting == catalog.Storage || wire.IsAuditTopic(topic) && setting != catalog.RetentionMillis
 	return api.SettingDetails{
 		Name:           s.Name,
 		Value:          s.Value,
 		Default:        s.Default,
 		Overridden:     s.Overridden,
 		Doc:            cmp.Or(doc.Meaning, NoEffect),
+		NoEffect:       !s.Effective && setting != catalog.MinInSyncReplicas,
 		Unit:           UnitOf(s.Name),
 		Values:         setting.Allowed(),
 		ValueMeaning:   doc.Special[s.Value],

@@ -155,8 +155,8 @@ func (a *app) listTopicsCommand() *cobra.Command {
 		Use:     "list",
 		Aliases: []string{"ls"},
 		Short:   "List the topics",
-		Long: `list shows each topic's number of partitions and records, its size and its retention. The number of records
-is calculated from the offsets, so it is too high if compaction has removed some.`,
+		Long: `list shows each topic's number of partitions and offsets, its size and its retention. A topic has fewer
+records than offsets if compaction has removed some, or if transactions were aborted.`,
 		Example: `  zue-client topic list
   zue-client topic list --names`,
 		Args:    cli.WantArgs(),
@@ -227,7 +227,7 @@ func (a *app) listTopics(ctx context.Context, c *client.Client, all, names bool)
 	var t cli.Table
 	var items []any
 	if !names {
-		t.Add("topic\tpartitions\trecords\tbytes\tretention")
+		t.Add("topic\tpartitions\toffsets\tbytes\tretention")
 	}
 	for topic, err := range c.DescribeTopics(ctx) {
 		if err != nil {

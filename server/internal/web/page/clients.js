@@ -3,7 +3,7 @@
 import { get } from "./api.js";
 import { el, heading, patch, quiet } from "./dom.js";
 import { bytesPerSecond, duration, exact } from "./format.js";
-import { serverNow } from "./health.js";
+import { rate, serverNow } from "./health.js";
 import { List, numeric } from "./table.js";
 
 // averagingPeriod is the time over which the console computes the rates of a connection.
@@ -26,6 +26,7 @@ export function clientRates() {
       client.in = earlier ? growth("bytes_in") : client.bytes_in_per_second;
       client.out = earlier ? growth("bytes_out") : client.bytes_out_per_second;
       client.age = Math.max(serverNow() - Date.parse(client.connected), 0) / 1000;
+      client.hasCurrentRates = Boolean(earlier) || client.age * 1000 <= averagingPeriod;
     }
     history.push({ time: now, clients: new Map(clients.map((client) => [keyOf(client), client])) });
     return { nodes, clients };
@@ -40,6 +41,9 @@ function software(client) {
   return isBrowser(client) ? el("span", { title: client.software }, "a web browser") : client.software || quiet("–");
 }
 
+/** @type {(title: string, field: string) => object} */
+const rateColumn = (title, field) => ({ ...numeric(title, field), cell: (c) => rate(c.hasCurrentRates ? c[field] : null, bytesPerSecond) });
+
 const columns = [
   { title: "Client id", field: "client_id", cell: (c) => c.client_id || quiet("unnamed") },
   { title: "User", field: "user", cell: (c) => (c.user.startsWith("@") ? el("span", { title: c.user }, "an admin key") : c.user || quiet("–")) },
@@ -48,8 +52,8 @@ const columns = [
   { ...text("Software", "software"), cell: software },
   numeric("Node", "node"),
   numeric("Connected", "age", duration),
-  numeric("In", "in", bytesPerSecond),
-  numeric("Out", "out", bytesPerSecond),
+  rateColumn("In", "in"),
+  rateColumn("Out", "out"),
 ];
 
 export function clientsView(view) {

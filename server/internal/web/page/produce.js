@@ -1,7 +1,7 @@
 // The form that produces a record.
 
 import { change, path, Problem } from "./api.js";
-import { link } from "./dom.js";
+import { $, link } from "./dom.js";
 import { openForm, optionalNumber, parsePairs } from "./form.js";
 import { stringifyRecord } from "./json.js";
 import { recordId } from "./record.js";
@@ -46,7 +46,9 @@ function showFormats(fields) {
 // user does not append plain text to a topic whose consumers expect a schema.
 async function preselectSubjects(form, topic, signal) {
   form.ariaBusy = "true";
-  for (const [member, subject] of Object.entries(await subjectsOf(topic, signal))) {
+  const { failed, ...subjects } = await subjectsOf(topic, signal);
+  $(".note", form).hidden = !failed;
+  for (const [member, subject] of Object.entries(subjects)) {
     if (!subject) continue;
     const format = form.elements[member + "Format"];
     if (format.value === "text") format.value = "schema";

@@ -16,8 +16,8 @@ export function settingsList(view, save) {
   ];
   const list = new List(view, { noun: "setting", columns, key: (s) => s.name, text: (s) => `${s.name} ${s.doc}` });
   list.element.className = "settings";
-  // The changed settings come first, and then the policy and the retention.
-  const rank = (s) => `${s.overridden ? 0 : 1}${/^(cleanup|retention)\./.test(s.name) ? 0 : 1} ${s.name}`;
+  // The changed settings come first, and then the policy and the retention. Those without an effect come last.
+  const rank = (s) => `${s.overridden ? 0 : 1}${s.no_effect ? 1 : 0}${/^(cleanup|retention)\./.test(s.name) ? 0 : 1} ${s.name}`;
   return { element: list.element, show: (settings) => list.showAll(settings.toSorted((a, b) => rank(a).localeCompare(rank(b)))) };
 }
 

@@ -48,7 +48,7 @@ export function subjectView(view, name) {
 }
 
 function links(names, toLink, noun) {
-  if (names.length === 0) return quiet("none");
+  if (names.length === 0) return quiet("none that you may see");
   const shown = names.slice(0, maxLinks).map((name, i) => [i > 0 && ", ", toLink(name)]);
   return [shown, names.length > maxLinks && ` and ${count(names.length - maxLinks, "more " + noun)}`];
 }

@@ -29,7 +29,7 @@ export function subjectsView(view) {
     const { search, page, deleted } = view.parameters;
     const paged = Boolean(page || next);
     let summary = count(subjects.length, "subject") + (paged ? " on this page" : "");
-    if (subjects.length === 0) summary = search ? "No subject matches the search." : "No subjects.";
+    if (subjects.length === 0) summary = search ? "No subject matches the search." : "No subjects that you may see.";
     const toggle = link(view.link({ deleted: deleted ? null : true }), `${deleted ? "Hide" : "Show"} deleted subjects`);
     const pager = paged && el("nav", { class: "pager", "aria-label": "Pages" },
       pageLink("First", page && view.link({ page: null })),
@@ -49,15 +49,18 @@ function noSubjects() {
     ". The schemas that they register appear here, and the console uses them to decode records.");
 }
 
-// subjectsOf returns the names of a topic's subjects as {key, value}. A name is null if the subject does not exist, is
-// deleted or cannot be read, because the topic's page must also work without the registry.
+// subjectsOf returns the names of a topic's subjects as {key, value, failed}. A name is null if the subject does not exist, is
+// deleted or cannot be read, because the topic's page must also work without the registry. failed is true after a temporary problem.
 export async function subjectsOf(topic, signal) {
+  let failed = false;
   const find = async (name) => {
-    const subject = await get("subjects/-", { name }, signal).catch(() => null);
+    const subject = await get("subjects/-", { name }, signal).catch((error) => {
+      failed ||= error.temporary;
+    });
     return subject?.versions.some((version) => !version.deleted) ? name : null;
   };
   const [key, value] = await Promise.all([find(`${topic}-key`), find(`${topic}-value`)]);
-  return { key, value };
+  return { key, value, failed };
 }
 
 // schemaLink links to the schema of a record's key or value. It returns false if there is no schema id.

@@ -1,7 +1,7 @@
 // The view of one topic. Each tab has an element, and a function show that gets the topic after each refresh.
 
 import { change, path } from "./api.js";
-import { button, el, facts, heading, link, patch, tabs } from "./dom.js";
+import { button, el, facts, heading, link, patch, quiet, tabs } from "./dom.js";
 import { openConfirmation, openForm } from "./form.js";
 import { bytes, count, exact, number } from "./format.js";
 import { groupList } from "./groups.js";
@@ -21,17 +21,18 @@ export function topicView(view, name, tabName) {
   let subjects = {};
   subjectsOf(name, view.signal).then((found) => {
     subjects = found;
-    if (found.key || found.value) view.refresh();
+    if (found.key || found.value || found.failed) view.refresh();
   });
   const show = (topic) => {
     patch(summary, facts({
       ...(topicBadges(topic).some(Boolean) && { State: topicBadges(topic) }),
       Partitions: exact(topic.partitions.length),
-      Records: exact(topic.records),
+      Offsets: exact(topic.records),
       Size: bytes(topic.bytes),
       "Records/s": rate(topic.records_per_second, number),
       "Bytes/s": rate(topic.bytes_per_second, bytes),
       ...(topic.retention && { Policy: policy(topic.retention), Retention: retention(topic.retention) }),
+      ...(subjects.failed && { Schemas: quiet("unknown") }),
       ...(subjects.key && { "Key schema": subjectLink(subjects.key) }),
       ...(subjects.value && { "Value schema": subjectLink(subjects.value) }),
     }));

@@ -29,10 +29,10 @@ export function retention({ ms, bytes: size }) {
 
 const columns = [
   { title: "Topic", field: "name", cell: (t) => [topicLink(t.name), topicBadges(t)] },
-  { title: "Policy", cell: (t) => t.retention && policy(t.retention) },
-  { title: "Retention", cell: (t) => t.retention && retention(t.retention) },
+  { title: "Policy", cell: (t) => (t.retention ? policy(t.retention) : quiet("hidden")) },
+  { title: "Retention", cell: (t) => (t.retention ? retention(t.retention) : quiet("hidden")) },
   numeric("Partitions", "partitions"),
-  numeric("Records", "records", number),
+  numeric("Offsets", "records", number),
   numeric("Size", "bytes", bytes),
   { title: "Records/s", field: "rate", numeric: true, cell: (t) => rate(t.records_per_second, number) },
   { title: "Bytes/s", numeric: true, cell: (t) => rate(t.bytes_per_second, bytes) },
