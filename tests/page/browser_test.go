@@ -251,6 +251,9 @@ func (b *browser) download(name string) (data []byte) {
 	return data
 }
 
+// chosenColumns selects a list of records with the user's own columns, which is the only table that may scroll.
+const chosenColumns = ".topic-records .table:not(:has([data-label=Value]))"
+
 // checkLayout fails if the page is too wide for a desktop or a phone, or if axe-core finds a serious fault in it. With
 // -screenshots, it saves the page at both widths in both colour schemes.
 func (b *browser) checkLayout(name string) {
@@ -270,7 +273,7 @@ func (b *browser) checkLayout(name string) {
 		}
 		b.awaitFrames()
 		wide := evaluate[[]string](b, visible+`.filter((e) => e.scrollWidth > e.clientWidth).map((e) => e.tagName)`,
-			"html, section, dialog, .scroll, td[data-label=Time]")
+			"html, section, dialog, .scroll, td[data-label=Time], .table:not("+chosenColumns+")")
 		assert.Empty(b.t, wide, "%s is too wide at %d pixels", name, screen.width)
 		assert.Empty(b.t, b.accessibilityFaults(), "%s at %d pixels, %s", name, screen.width, screen.scheme)
 	}

@@ -9,14 +9,20 @@ import { go } from "./view.js";
 
 export const pageSize = 50;
 const typingPause = 200;
+// Only a cell with a long word may break within words. Otherwise a long name would squeeze the other columns to a few letters.
+const longWord = /\S{22}/;
 
 // table returns a table. key identifies a row across refreshes.
 export function table(columns, rows, { key, heading = plainHeading } = {}) {
   // Narrow screens show the label in each cell, instead of the head.
-  const cell = (column, row) => el("td", { class: column.numeric && "numeric", "data-label": column.title }, column.cell(row));
-  return el("table", {},
+  const cell = (column, row) => {
+    const td = el("td", { class: column.numeric && "numeric", "data-label": column.title }, column.cell(row));
+    if (longWord.test(td.textContent)) td.classList.add("long");
+    return td;
+  };
+  return el("div", { class: "table" }, el("table", {},
     el("thead", {}, el("tr", {}, columns.map(heading))),
-    el("tbody", {}, rows.map((row) => el("tr", { "data-key": key?.(row) }, columns.map((column) => cell(column, row))))));
+    el("tbody", {}, rows.map((row) => el("tr", { "data-key": key?.(row) }, columns.map((column) => cell(column, row)))))));
 }
 
 function plainHeading(column) {
