@@ -149,8 +149,9 @@ export function payload(record, member, { title, name, whenNull, search }) {
   const actions = el("div", { class: "actions" }, buttons, copy, button("Download", () => save([data], `${name}.${member}`), "small"));
   const schema = [schemaLink(record, member), " ", quiet(record[member + "_message"])];
   const integer = !decoded && !isText(text) && integerOf(data);
+  const size = quiet(bytes(data.length), integer && `, or the integer ${integer}`);
   return el("div", { id: member },
-    el("div", { class: "title" }, el("h3", {}, title, " ", quiet(bytes(data.length), integer && `, or the integer ${integer}`), " ", schema), actions),
+    el("div", { class: "title" }, el("h3", {}, title, " ", size, " ", schema), actions),
     reason && el("p", { class: "problem" }, `Not decoded: ${reason}`),
     content);
 }

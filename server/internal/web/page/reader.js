@@ -28,7 +28,8 @@ export class Reader {
   #following = null;
   #firstResponse = Promise.withResolvers();
 
-  // selection has the parameters partition, search, filter, since and cut of the API. position has the order and the point of the first request.
+  // selection has the parameters partition, search, filter, since and cut of the API. position has the order and the point of the first
+  // request.
   constructor(topic, selection, position, onChange) {
     this.resource = path("topics", topic, "records");
     this.selection = selection;

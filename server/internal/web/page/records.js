@@ -279,8 +279,8 @@ function streamStatus({ following, connected, followedCount }) {
 function pager(view, reader) {
   const { from, cursor, back } = view.parameters;
   // A backward read is not limited to a time, so its address must not claim one.
-  const backwardsLink = { back: "true", ...(from === "time" && { from: "oldest", time: null }) };
-  const to = (point, backwards) => point && view.link({ cursor: point, live: null, record: null, ...(backwards ? backwardsLink : { back: null }) });
+  const backward = { back: "true", ...(from === "time" && { from: "oldest", time: null }) };
+  const to = (point, backwards) => point && view.link({ cursor: point, back: null, live: null, record: null, ...(backwards && backward) });
   const atFirstRecord = !cursor && (!from || from === "oldest");
   const onwards = reader.remaining > 0 && to(reader.cursor, back);
   const reverse = !atFirstRecord && to(reader.startCursor, !back);
