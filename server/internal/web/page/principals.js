@@ -4,6 +4,7 @@ import { change, checkedPath, get, Problem } from "./api.js";
 import { $, badge, button, card, code, el, emptyState, patch, quiet, rowButton, template } from "./dom.js";
 import { checkbox, checkedValues, openConfirmation, openForm } from "./form.js";
 import { count } from "./format.js";
+import { health } from "./health.js";
 import { basicAuthorization, passwordUser } from "./login.js";
 import { table } from "./table.js";
 import { address, go, notify } from "./view.js";
@@ -35,6 +36,18 @@ export async function getAll(resource, _, signal) {
     after = page.next;
   } while (after);
   return all;
+}
+
+/**
+ * refuseExisting throws a Problem if a user or role exists. The server would add to it, because it lets clients repeat a request.
+ * @param {import("./view.js").View} view
+ * @param {"user" | "role"} noun
+ * @param {string} name
+ */
+export async function refuseExisting(view, noun, name) {
+  if (!health.cluster.permissions.see_users) throw new Problem({ detail: `you may not see whether this ${noun} exists: use zue-client` });
+  const exists = (await getAll(noun + "s", {}, view.signal)).some((principal) => principal.name === name);
+  if (exists) throw new Problem({ detail: `this ${noun} already exists: choose another name, or change ${name} on its own page` });
 }
 
 export function noUsers() {
@@ -129,6 +142,7 @@ export function aclCard(view, kind, { name, acls, may_change }) {
 
 // openGrant adds ACLs to a user or role. Without a name, it asks for one.
 export function openGrant(view, kind, name) {
+  const createsRole = kind === "Role" && !name;
   const form = openUserForm("grant-form", async (fields, send) => {
     const type = fields.type.value;
     const on = type === "cluster" ? "cluster:kafka-cluster" : `${type}:${fields.pattern.value.trim()}`;
@@ -136,13 +150,14 @@ export function openGrant(view, kind, name) {
     const acls = checkedValues(form).map((permission) => ({ permission, ...common }));
     if (acls.length === 0) throw new Problem({ detail: "choose at least one permission" });
     const principal = name ?? fields.principal.value.trim();
+    if (createsRole) await refuseExisting(view, "role", principal);
     await send("POST", "acls", { principal: `${kind}:${principal}`, acls });
     go(address([kind === "User" ? "users" : "roles", principal]));
     notify(`Added ${count(acls.length, "ACL")}.`);
   });
   const { type, pattern, principal } = form.elements;
   $(".subject", form).textContent = kind === "Role" || name ? kind : "User, * for all users, or oidc:NAME for single sign-on";
-  if (kind === "Role" && !name) $("h2", form).textContent = "Create a role with its first ACL";
+  if (createsRole) $("h2", form).textContent = "Create a role with its first ACL";
   Object.assign(principal, { value: name ?? "", readOnly: name !== undefined });
   type.onchange = () => {
     pattern.disabled = type.value === "cluster";

@@ -1,6 +1,6 @@
 // The quotas of users, client ids and prefixes of topics.
 
-import { change, Problem } from "./api.js";
+import { change, get, Problem } from "./api.js";
 import { badge, bar, button, el, emptyState, heading, rowButton } from "./dom.js";
 import { openConfirmation, openForm, showPreview, understand } from "./form.js";
 import { bytes, bytesPerSecond, exact } from "./format.js";
@@ -62,6 +62,8 @@ function openQuota(view, existing) {
     const value = await limit();
     const typed = (name) => (fields[name].matches(":enabled") && fields[name].value.trim()) || undefined;
     const quota = existing ?? { name: fields.quota.value, user: typed("user"), client_id: typed("client_id"), prefix: typed("prefix") };
+    const same = !existing && (await get("quotas", {}, view.signal)).quotas.find((other) => describe(other) === describe(quota));
+    if (same) throw new Problem({ detail: `this quota already exists, at ${kind().format(same.value)}: change it in the list` });
     await setQuota(quota, value);
     notify(`Limited the ${describe(quota)} to ${kind().format(value)}.`);
     view.refresh();

@@ -7,7 +7,8 @@ import { moment } from "./format.js";
 import { health, onHealth, serverNow } from "./health.js";
 import { endSession, passwordUser } from "./login.js";
 import {
-  aclCard, aclSummary, aclText, confirmUnassign, confirmUserChange, getAll, noUsers, openAssign, openGrant, openUserForm, roleSummary,
+  aclCard, aclSummary, aclText, confirmUnassign, confirmUserChange, getAll, noUsers, openAssign, openGrant, openUserForm, refuseExisting,
+  roleSummary,
 } from "./principals.js";
 import { List, table } from "./table.js";
 import { address, go, notify } from "./view.js";
@@ -29,7 +30,7 @@ export function usersView(view) {
   const text = (user) => [user.name, ...user.roles, ...user.acls.map(aclText)].join("\n");
   const list = new List(view, { noun: "user", columns, key: (user) => user.name, text, empty: noUsers() });
   const actions = el("div", { class: "actions change", "data-needs": "change_users" },
-    button("Add a user", openAddUser, "primary"), button("Add an ACL", () => openGrant(view, "User")));
+    button("Add a user", () => openAddUser(view), "primary"), button("Add an ACL", () => openGrant(view, "User")));
   const hint = el("p", { class: "quiet", "data-without": "see_users" }, "To see other users, you need the describe permission on the cluster.");
   return [
     heading("Users", {}, actions),
@@ -42,9 +43,10 @@ function newPassword({ password, repeated }) {
   return password.value;
 }
 
-function openAddUser() {
+function openAddUser(view) {
   openUserForm("user-form", async (fields, send) => {
     const user = fields.user.value.trim();
+    await refuseExisting(view, "user", user);
     await send("POST", "users", { user, password: newPassword(fields) });
     go(address(["users", user]));
     notify(`Added the user ${user}.`);
