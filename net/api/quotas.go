@@ -83,7 +83,7 @@ type QuotaList struct {
 // QuotaUsage is a quota, and how much of it is in use.
 type QuotaUsage struct {
 	Quota
-	Used *int64 `json:"used,omitempty" doc:"Only for a prefix. The number of bytes is an estimate."`
+	Used *int64 `json:"used,omitempty" doc:"Only for a prefix, and absent until the node has measured it."`
 }
 
 // MaxClients is the maximum number of connections in a [ClientList].

@@ -82,6 +82,7 @@ type Broker struct {
 	operations map[string]*Operation // the handlers of administrative operations, by name
 	traffic    traffic               // the byte rates and the usage of clients
 	prefixes   prefixAccounts        // the usage of prefixes that have quotas
+	reports    usageReports          // the same, for lists of quotas and for metrics
 	audit      *auditLog
 	schemas    *registry.Store
 	parser     *registry.Parser

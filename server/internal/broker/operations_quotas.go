@@ -43,21 +43,19 @@ func listQuotas(c *Caller, _ api.None) (list api.QuotaList, err error) {
 	return api.QuotaList{Quotas: c.broker.withUsage(all)}, nil
 }
 
-// withUsage adds to each quota of a prefix how much of it is in use. It reads nothing from the disk.
+// withUsage adds to each quota of a prefix how much of it is in use, unless that is not known yet.
 func (b *Broker) withUsage(quotas []api.Quota) []api.QuotaUsage {
 	usages := make([]api.QuotaUsage, len(quotas))
+	stored := b.reports.storedBytes(b)
 	for i, q := range quotas {
 		usages[i].Quota = q
 		switch q.Name {
 		case api.PartitionCount:
 			usages[i].Used = new(int64(len(b.partitionsWithPrefix(q.Prefix))))
 		case api.StoredBytes:
-			var bytes int64
-			for _, number := range b.partitionsWithPrefix(q.Prefix) {
-				u, _ := b.catalog.Usage(number) // it is empty if the topic was just deleted
-				bytes += int64(b.Node.Size(number, u))
+			if bytes, known := stored[q.Prefix]; known {
+				usages[i].Used = &bytes
 			}
-			usages[i].Used = new(bytes + b.prefixes.estimateOverhead(q.Prefix, bytes))
 		}
 	}
 	return usages

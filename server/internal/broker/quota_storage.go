@@ -27,6 +27,8 @@ const (
 	batchOverhead = 128
 	// measurePause is the time between two measurements of a prefix, as a multiple of the time that the first took.
 	measurePause = 10
+	// ignoredReportPause is the pause below which a report measures again, so that small prefixes are always current.
+	ignoredReportPause = time.Second
 	// maxTrackedPartitions limits the partitions that a prefix remembers in case they are deleted.
 	maxTrackedPartitions = 100_000
 	// impossibleOffset is an offset at which no partition ends.
@@ -47,9 +49,6 @@ type prefixAccount struct {
 	// finished is the part of admitted that is no longer in flight. The node's callbacks, which must not block, add to
 	// it.
 	finished atomic.Int64
-	// The length and the number of the batches that were last measured or have been admitted since. Reports of usage,
-	// which must not wait for a measurement, use them to estimate the overhead.
-	batchBytes, batches atomic.Int64
 
 	mu         sync.Mutex
 	admitted   int64                  // the bytes of all appends so far
@@ -86,20 +85,43 @@ func (p *prefixAccounts) account(quotas *quota.Set, prefix string) *prefixAccoun
 	return p.byPrefix[prefix]
 }
 
-// estimateOverhead returns the overhead of this many bytes of a prefix's batches. It returns 0 if this node has never
-// handled an append to the prefix.
-func (p *prefixAccounts) estimateOverhead(prefix string, bytes int64) int64 {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	a := p.byPrefix[prefix]
-	if a == nil {
-		return 0
+// usageReports measures prefixes in the same way as the enforcement does, but in accounts of its own, so that a report
+// never delays an append.
+type usageReports struct {
+	mu       sync.Mutex // guards the fields of all accounts
+	accounts prefixAccounts
+}
+
+// storedBytes returns the bytes that count against the quota of each prefix. If the time does not suffice for all
+// prefixes, the others keep their last figures, or are missing, and come first in the next call.
+func (r *usageReports) storedBytes(b *Broker) map[string]int64 {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	quotas := b.Users.Quotas()
+	prefixes := slices.DeleteFunc(slices.Clone(quotas.Prefixes()), func(q api.Quota) bool {
+		return q.Name != api.StoredBytes
+	})
+	account := func(q api.Quota) *prefixAccount { return r.accounts.account(quotas, q.Prefix) }
+	slices.SortFunc(prefixes, func(x, y api.Quota) int {
+		return account(x).nextMeasurement.Compare(account(y).nextMeasurement)
+	})
+	used := map[string]int64{}
+	began := time.Now()
+	for i, q := range prefixes {
+		a := account(q)
+		hasTime := i == 0 || time.Since(began) < b.Limits.Timeouts.Measure
+		if hasTime && time.Until(a.nextMeasurement) < ignoredReportPause {
+			a.measure(b, q.Prefix)
+		}
+		if a.nextMeasurement.IsZero() {
+			continue
+		}
+		used[q.Prefix] = a.readable
+		if a.removed > 0 && b.DiskTight() {
+			used[q.Prefix] += a.removed
+		}
 	}
-	batches := a.batches.Load()
-	if known := a.batchBytes.Load(); known > bytes { // some batches have been removed
-		batches = int64(float64(batches) * float64(bytes) / float64(known))
-	}
-	return batches * batchOverhead
+	return used
 }
 
 // storageHolds lists the bytes that an append in flight has added to the accounts of prefixes.
@@ -194,8 +216,6 @@ func (a *prefixAccount) admit(b *Broker, q api.Quota, partition uint32, n int64)
 	}
 	a.admitted += n + batchOverhead
 	a.readable += n + batchOverhead
-	a.batchBytes.Add(n)
-	a.batches.Add(1)
 	m := a.partitions[partition]
 	m.batches++
 	a.track(partition, m)
@@ -247,8 +267,6 @@ func (a *prefixAccount) measure(b *Broker, prefix string) {
 		}
 	}
 	a.readable += bytes + batches*batchOverhead
-	a.batchBytes.Store(bytes)
-	a.batches.Store(batches)
 	a.nextMeasurement = time.Now().Add(measurePause * time.Since(began))
 }
 

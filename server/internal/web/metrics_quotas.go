@@ -19,7 +19,7 @@ var (
 	prefixLimit = prometheus.NewDesc("zue_prefix_quota_limit",
 		"A quota of the topics with a prefix: stored_bytes or partitions.", []string{"prefix", "quota"}, nil)
 	prefixUsed = prometheus.NewDesc("zue_prefix_quota_used",
-		"How much of zue_prefix_quota_limit is in use. The number of bytes is an estimate.",
+		"How much of zue_prefix_quota_limit is in use; absent until the node has measured it.",
 		[]string{"prefix", "quota"}, nil)
 )
 
@@ -38,6 +38,8 @@ func (s *state) collectQuotas(out metricSink) {
 	}
 	for _, q := range s.Prefixes {
 		send(prefixLimit, prometheus.GaugeValue, q.Value, q.Prefix, string(q.Name))
-		send(prefixUsed, prometheus.GaugeValue, *q.Used, q.Prefix, string(q.Name))
+		if q.Used != nil {
+			send(prefixUsed, prometheus.GaugeValue, *q.Used, q.Prefix, string(q.Name))
+		}
 	}
 }

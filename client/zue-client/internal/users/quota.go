@@ -138,6 +138,8 @@ func (a *app) listQuotas(ctx context.Context, c *client.Client) error {
 	t.Add("entity\tquota\tlimit\tused")
 	for _, q := range list.Quotas {
 		switch {
+		case q.Used == nil && q.Name == api.StoredBytes:
+			t.Add("%s\t%s\t%s\tunknown", q.QuotaEntity, q.Name, units.Size(q.Value))
 		case q.Used == nil:
 			t.Add("%s\t%s\t%s/s\t-", q.QuotaEntity, q.Name, units.Size(q.Value))
 		case q.Name == api.StoredBytes:

@@ -26,7 +26,7 @@ function entityOf({ user, client_id, prefix }) {
 const describe = (quota) => `${kindOf(quota).title.toLowerCase()} of ${entityOf(quota)}`;
 
 function usage(quota) {
-  if (quota.used === undefined) return false;
+  if (quota.used === undefined) return quota.prefix && "unknown";
   const fraction = quota.used / quota.value;
   const [level, word] = fraction >= 1 ? ["bad", "Full"] : fraction >= 0.9 ? ["warn", "Almost full"] : ["info"];
   return [el("span", { class: "gauge" }, bar(fraction, level)), " ", kindOf(quota).format(quota.used), word && [" ", badge(level, word)]];
