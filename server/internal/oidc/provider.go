@@ -233,7 +233,10 @@ func (p *Provider) get(ctx context.Context, url string, document any) error {
 	if response.StatusCode != http.StatusOK {
 		return fmt.Errorf("status %d", response.StatusCode)
 	}
-	return json.NewDecoder(io.LimitReader(response.Body, maxDocumentBytes)).Decode(document)
+	if err := json.NewDecoder(io.LimitReader(response.Body, maxDocumentBytes)).Decode(document); err != nil {
+		return fmt.Errorf("the response is not the expected JSON document (%w)", err)
+	}
+	return nil
 }
 
 // LoginSettings returns what people need in order to log in. p may be nil.

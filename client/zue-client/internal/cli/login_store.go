@@ -4,7 +4,9 @@ import (
 	"context"
 	"crypto/sha256"
 	"encoding/json"
+	"errors"
 	"fmt"
+	"net/http"
 	"net/url"
 	"os"
 	"path/filepath"
@@ -86,9 +88,21 @@ func (f loginFile) token(ctx context.Context) (string, error) {
 	if renewed, err := l.requestToken(ctx); err == nil {
 		l.Token = *renewed
 	} else if !l.Token.Valid() {
-		return "", fmt.Errorf(`the login has expired: %w; run "zue-client login" again`, err)
+		return "", l.explainRenewal(err)
 	}
 	return l.Token.AccessToken, f.save(&l)
+}
+
+// explainRenewal adds advice to the error of a renewal. A new login does not help while the provider is down.
+func (l *savedLogin) explainRenewal(err error) error {
+	response, responded := errors.AsType[*oauth2.RetrieveError](err)
+	refused := responded && response.ErrorCode != "" && response.Response.StatusCode < http.StatusTooManyRequests
+	_, secretUnreadable := errors.AsType[*os.PathError](err)
+	cannotRenew := l.SecretFile == "" && l.Token.RefreshToken == ""
+	if refused || secretUnreadable || cannotRenew {
+		return fmt.Errorf(`the login has expired: %w; run "zue-client login" again`, err)
+	}
+	return fmt.Errorf("the identity provider has failed to renew the login (%.300w): try again later", err)
 }
 
 // publicClient returns the configuration for a person's login, which has no client secret.

@@ -46,6 +46,10 @@ export function query(parameters) {
 async function send(resource, options) {
   // fetch refuses an address that is relative to a page with a password in its address. location omits the password.
   const response = await authorizedFetch(new URL("v1/" + resource, location.href), options);
+  if (response.ok && response.headers.get("Content-Type")?.startsWith("text/html")) {
+    const detail = "the response is a web page instead of data: reload the console, in case a proxy wants you to log in";
+    throw new Problem({ detail, maybe_applied: "method" in options });
+  }
   if (response.ok) return response;
   const body = await response.json().catch(() => ({}));
   const { status, statusText } = response;

@@ -1,6 +1,7 @@
 // Logs in with a password or with the identity provider, and keeps the tokens until the tab is closed.
 
-import { $, patch, template } from "./dom.js";
+import { Problem } from "./api.js";
+import { $, el, patch, template } from "./dom.js";
 
 const timeout = 15e3;
 const redirectURI = new URL(".", location.href).href;
@@ -36,15 +37,28 @@ export async function authorizedFetch(url, options = {}) {
   if (response.status === 401 && tokens?.refresh_token) {
     const alreadyRenewed = load("tokens")?.access_token !== tokens.access_token;
     if (!alreadyRenewed) {
-      renewal ??= requestTokens({ grant_type: "refresh_token", refresh_token: tokens.refresh_token })
-        .catch((error) => showLogin(error.message))
-        .finally(() => (renewal = null));
+      renewal ??= renewTokens(tokens.refresh_token).finally(() => (renewal = null));
       await renewal;
     }
     response = await attempt(load("tokens"));
   }
   if (response.status !== 401) return response;
-  return showLogin(tokens ? (await response.json()).detail : "");
+  const { detail } = await response.json().catch(() => ({}));
+  return showLogin(tokens ? detail : "");
+}
+
+/**
+ * renewTokens ends the session only if the provider refuses the token. After other failures it throws a Problem, and the next
+ * request tries again.
+ * @param {string} refresh_token
+ */
+async function renewTokens(refresh_token) {
+  const { token_endpoint, client_id } = await fetchJSON("login").catch((error) => Promise.reject(new Problem({ detail: error.message })));
+  await requestTokens({ token_endpoint, client_id }, { grant_type: "refresh_token", refresh_token }).catch((error) => {
+    if (error.refused) return showLogin(error.message);
+    const detail = `the identity provider has failed (${error.message}): the console keeps trying to renew your login`;
+    throw new Problem({ detail, status: 401 });
+  });
 }
 
 async function fetchJSON(address, options) {
@@ -52,22 +66,25 @@ async function fetchJSON(address, options) {
   const response = await fetch(url, { ...options, signal: AbortSignal.timeout(timeout) }).catch(() => {
     throw new Error(`${url.host} does not respond, or does not allow requests from ${location.origin}`);
   });
-  const body = await response.json();
-  if (!response.ok) throw new Error(body.detail ?? body.error_description ?? body.error);
-  return body;
+  const body = await response.json().catch(() => null);
+  if (response.ok && body) return body;
+  const reason = body?.detail ?? body?.error_description ?? body?.error;
+  const error = new Error(reason ?? `${url.host} responded with ${response.status} and no data`);
+  throw Object.assign(error, { refused: [400, 401, 403].includes(response.status) && Boolean(body?.error) });
 }
 
-async function requestTokens(grant) {
-  const { token_endpoint, client_id } = await fetchJSON("login");
+async function requestTokens({ token_endpoint, client_id }, grant) {
   const body = new URLSearchParams({ ...grant, client_id });
   const { access_token, refresh_token = grant.refresh_token } = await fetchJSON(token_endpoint, { method: "POST", body });
+  if (!access_token) throw new Error("the response has no token");
   save("tokens", { access_token, refresh_token });
 }
 
-// endSession shows the login page with a message, even if a refused request has just opened that page.
+// endSession shows the login page with a confirmation, even if a refused request has just opened that page.
 export function endSession(message) {
   showLogin();
-  patch($("#login .problem"), message);
+  patch($("#login .problem"));
+  $("#login h1").after(el("p", { class: "good", role: "status" }, message));
 }
 
 // showLogin replaces the console with the login page. Its result never settles, because a login reloads the page.
@@ -124,12 +141,12 @@ export async function finishLogin() {
   history.replaceState(null, "", redirectURI + (pending?.hash ?? ""));
   if (state !== pending?.state) return; // another site may be trying to log this browser in as its own user
   if (error) return showLogin(error_description ?? error);
-  await requestTokens({ grant_type: "authorization_code", code, code_verifier: pending.verifier, redirect_uri: redirectURI })
-    .catch((failure) => showLogin(failure.message));
+  const grant = { grant_type: "authorization_code", code, code_verifier: pending.verifier, redirect_uri: redirectURI };
+  await fetchJSON("login").then((provider) => requestTokens(provider, grant)).catch((failure) => showLogin(failure.message));
 }
 
 export async function logOut() {
-  await renewal; // it would save its tokens again
+  await renewal?.catch(() => {}); // it would save its tokens again
   sessionStorage.removeItem("tokens");
   save("loggedOut", true);
   history.replaceState(null, "", redirectURI); // the next user may not be allowed to see this page

@@ -87,6 +87,7 @@ function abilities({ name, may_change }, { user: self, permissions }) {
 }
 
 function openPassword(view, name) {
+  const isOwn = name === passwordUser(); // a poll may find the session ended, and forget its user, before the response arrives
   const form = openUserForm("password-form", async (fields, send) => {
     const route = fields.keepTokens.checked ? ["password"] : ["password", "reset"];
     const result = await send("POST", checkedPath("users", name, ...route), { password: newPassword(fields) });
@@ -94,7 +95,7 @@ function openPassword(view, name) {
     let message = `Changed the password of ${name}.`;
     if (revoked.length > 0) message += ` Revoked these tokens: ${revoked.join(", ")}.`;
     if (result?.doubtful_tokens) message += ` Check the tokens of other users: ${name} may have created some whose creator is unknown.`;
-    if (name === passwordUser()) return endSession(message); // the server has ended it
+    if (isOwn) return endSession(`${message} Log in with the new one.`);
     notify(message);
     view.refresh();
   });
