@@ -75,6 +75,8 @@ type User struct {
 	ACLs      []ACL    `json:"acls"`
 	Tokens    []Token  `json:"tokens" doc:"The oldest first."`
 	MayChange bool     `json:"may_change" doc:"The client's permissions allow it to delete this user, and to change the user's password, roles and ACLs."`
+	// TokensHidden is never set by servers that are older than this field.
+	TokensHidden bool `json:"tokens_hidden,omitempty" doc:"tokens is empty because only an administrator may see the tokens of other users."`
 }
 
 // UserName names a user.

@@ -80,7 +80,7 @@ func listUsers(c *Caller, in api.NamePage) (list api.UserList, err error) {
 		if name == c.UserName() {
 			u.Roles = append([]string{}, c.Roles()...) // with those from single sign-on
 		} else if !c.Administrator() {
-			u.Tokens = []api.Token{}
+			u.Tokens, u.TokensHidden = []api.Token{}, true
 		}
 		return u, 1 + len(u.Roles) + len(u.ACLs) + len(u.Tokens)
 	})

@@ -150,6 +150,9 @@ func (a *app) tokenListCommand() *cobra.Command {
 			if i < 0 {
 				return fmt.Errorf("there is no user %s, or only an administrator may see it", args[0])
 			}
+			if users[i].TokensHidden {
+				return fmt.Errorf("the tokens of %s are hidden: only an administrator may see them", args[0])
+			}
 			return a.printTokens(users[i : i+1])
 		}, nil
 	})

@@ -10,10 +10,11 @@ import { roleLink, userLink } from "./users.js";
 
 const maxUserRows = 1000;
 
-function usersOf({ users }) {
+function usersOf({ name, users }) {
   const shown = 5;
-  if (!users?.length) return quiet("none");
-  return [commas(users.slice(0, shown).map(userLink)), users.length > shown && quiet(` and ${users.length - shown} more`)];
+  if (!users?.length) return quiet(name.startsWith("oidc:") ? "from the identity provider" : "none");
+  const hidden = el("span", { class: "quiet", "data-without": "see_users" }, " (others are hidden)");
+  return [commas(users.slice(0, shown).map(userLink)), users.length > shown && quiet(` and ${users.length - shown} more`), hidden];
 }
 
 const columns = [
@@ -30,6 +31,7 @@ export function rolesView(view) {
   return [
     heading("Roles", { about: "A role is a named set of ACLs for several users. It exists while it has an ACL or a user." }, create),
     view.poll({ resource: "roles", read: getAll, show }, el("section", {}, list.element)),
+    el("p", { class: "quiet", "data-without": "see_users" }, "To see all roles, you need the describe permission on the cluster."),
     fromHealth(view, ({ user }) => !user && el("section", {}, noUsers())),
   ];
 }
@@ -58,6 +60,7 @@ function usersCard(view, { name, users, may_change }) {
   const none = fromProvider ? "The identity provider decides who has this role." : "No user has this role.";
   return card("users", "Users", may_change && !fromProvider && button("Assign to a user", () => openAssign(view, { role: name }), "small change"),
     users?.length > 0 ? table(columns, users.slice(0, maxUserRows), { key: String }) : el("p", { class: "quiet" }, none),
+    el("p", { class: "quiet", "data-without": "see_users" }, "Other users are hidden without the describe permission on the cluster."),
     users?.length > maxUserRows && el("p", {}, "To see all users of this role, run zue-client role list."));
 }
 

@@ -19,11 +19,28 @@ export const roleLink = (name) => link(address(["roles", name]), name);
 // hasAccount is false for the names that can have ACLs, but neither a password nor tokens.
 const hasAccount = (name) => name !== "*" && !/^(oidc:|@)/.test(name);
 
+/** @type {(name: string) => boolean} */
+const maySeeTokens = (name) => health.cluster.permissions.administer || name === health.cluster.user;
+
+/** @type {(user: {name: string, roles: string[]}) => Node | Array} */
+function rolesOf({ name, roles }) {
+  if (roles.length > 0) return commas(roles.map(roleLink));
+  return quiet(name.startsWith("oidc:") ? "from the identity provider" : "none");
+}
+
+/** @type {(user: {name: string, tokens: object[]}) => Node | number} */
+function tokenCount({ name, tokens }) {
+  if (tokens.length > 0) return tokens.length;
+  if (!hasAccount(name)) return quiet("–");
+  if (!health.cluster) return quiet("unknown");
+  return quiet(maySeeTokens(name) ? "–" : "hidden");
+}
+
 const columns = [
   { title: "User", field: "name", cell: (user) => userLink(user.name) },
-  { title: "Roles", cell: (user) => (user.roles.length > 0 ? commas(user.roles.map(roleLink)) : quiet("none")) },
+  { title: "Roles", cell: rolesOf },
   { title: "ACLs", cell: (user) => aclSummary(user.acls) },
-  { title: "Tokens", numeric: true, cell: (user) => user.tokens.length || quiet("–") },
+  { title: "Tokens", numeric: true, cell: tokenCount },
 ];
 
 export function usersView(view) {
@@ -64,7 +81,9 @@ export function userView(view, name) {
       may?.changePassword && button("Change the password", () => openPassword(view, name)),
       may?.delete && button("Delete", () => confirmDelete(view, name)));
     if (!user) return patch(content, missing());
-    patch(content, name !== "*" && rolesCard(view, user, roles), aclCard(view, "User", user), may.seeTokens && tokensCard(view, user, may));
+    const hidden = el("p", { class: "quiet" }, `The tokens of ${name} are hidden, because you are not an administrator.`);
+    const tokens = hasAccount(name) && (maySeeTokens(name) ? tokensCard(view, user, may) : hidden);
+    patch(content, name !== "*" && rolesCard(view, user, roles), aclCard(view, "User", user), tokens);
   };
   const read = (_, parameters, signal) => Promise.all(["users", "roles"].map((list) => getAll(list, parameters, signal)));
   const showUsers = (lists) => {
@@ -81,7 +100,6 @@ function abilities({ name, may_change }, { user: self, permissions }) {
   return {
     changePassword: hasAccount(name) && (may_change || ownWithPassword),
     delete: hasAccount(name) && may_change,
-    seeTokens: hasAccount(name) && (permissions.administer || name === self),
     createToken: permissions.administer || ownWithPassword,
   };
 }
@@ -111,13 +129,14 @@ function confirmDelete(view, name) {
 
 function rolesCard(view, { name, roles, may_change }, allRoles) {
   const mayAssign = may_change && hasAccount(name);
+  const none = name.startsWith("oidc:") ? `The identity provider decides which roles ${name} has.` : `${name} has no roles.`;
   const columns = [
     { title: "Role", cell: roleLink },
     { title: "ACLs", cell: (role) => roleSummary(allRoles.find((r) => r.name === role) ?? { name: role, acls: [] }) },
     { title: "", numeric: true, cell: (role) => mayAssign && rowButton("Unassign", role, () => confirmUnassign(view, name, role)) },
   ];
   return card("roles", "Roles", mayAssign && button("Assign a role", () => openAssign(view, { user: name }), "small change"),
-    roles.length > 0 ? table(columns, roles, { key: String }) : el("p", { class: "quiet" }, `${name} has no roles.`));
+    roles.length > 0 ? table(columns, roles, { key: String }) : el("p", { class: "quiet" }, none));
 }
 
 function tokensCard(view, { name, tokens }, may) {
