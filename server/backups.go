@@ -2,6 +2,7 @@ package server
 
 import (
 	"context"
+	"sync/atomic"
 	"time"
 
 	"github.com/zue-log/zue/net/api"
@@ -16,12 +17,17 @@ const (
 	listingLifetime = 10 * time.Second
 	// listingTimeout limits a listing of the bucket, including the wait for an earlier listing.
 	listingTimeout = time.Minute
+	// damageLifetime is how long the status reports damage that a listing has shown, and that may have been repaired.
+	damageLifetime = 10 * time.Minute
 	// listedBackupMemory is the approximate memory, in bytes, for one element of a list in [api.Backups].
 	listedBackupMemory = 512
 )
 
 // backupLister lists a node's bucket for clients, one listing at a time.
 type backupLister struct {
+	// published is the last successful listing, for readers that must not wait for the next one.
+	published atomic.Pointer[api.Backups]
+
 	busy chan struct{} // has an element during a listing, and guards the fields below
 
 	last     api.Backups
@@ -63,8 +69,18 @@ func (l *backupLister) list(ctx context.Context, b bucket.Bucket) (api.Backups, 
 	l.last, l.lastErr, l.listedAt = api.Backups{}, err, time.Now()
 	if err == nil {
 		l.last = describeBackups(contents, contents.Problems(), b.String())
+		l.published.Store(new(l.last))
 	}
 	return l.last, l.lastErr
+}
+
+// recentDamage returns the first problem of a recent listing, or "". The uploader may not notice it for hours.
+func (l *backupLister) recentDamage() string {
+	listing := l.published.Load()
+	if listing == nil || len(listing.Problems) == 0 || time.Since(listing.Listed) > damageLifetime {
+		return ""
+	}
+	return listing.Problems[0]
 }
 
 // describeBackups converts the listing of the bucket at a location to the form of the API.

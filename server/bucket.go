@@ -221,6 +221,7 @@ func (in *instance) describeBucket(st *api.Status) {
 	}
 	st.Erasure.BackupRetainsFiles = st.Erasure.BackupRetainsFiles || uploads.HoldsRemoved
 	st.Bucket = backupStatus(&o, &uploads)
+	st.Bucket.Damage = cmp.Or(st.Bucket.Damage, in.backups.recentDamage())
 	downloads := in.node.Downloads()
 	st.Bucket.Tier = api.TierStatus{
 		ReadBytes:     downloads.Bytes,

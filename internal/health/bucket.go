@@ -1,6 +1,7 @@
 package health
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"time"
@@ -35,9 +36,15 @@ func (c *Cluster) Bucket() (found []Problem) {
 		add("the bucket %s is on the same disk as the log, so it is no backup if that disk fails or is rolled back: "+
 			"mount another disk or a share there, or use object storage", b.Location)
 	}
-	if b.Damage != "" {
+	damage := b.Damage
+	for _, n := range c.Nodes {
+		if n.Status != nil && n.Status.Bucket != nil { // any node may have listed the bucket for a client
+			damage = cmp.Or(damage, n.Status.Bucket.Damage)
+		}
+	}
+	if damage != "" {
 		add(`the bucket %s is damaged (%s): run "zue-server verify", `+
-			`and find out what else deletes or changes its objects`, b.Location, b.Damage)
+			`and find out what else deletes or changes its objects`, b.Location, damage)
 	}
 	return found
 }

@@ -171,7 +171,7 @@ type BucketStatus struct {
 	// this node cannot find it or, on the leader, no majority of the nodes can.
 	Differs bool `json:"differs,omitempty"`
 	// Uploading reports that this node is the leader, which does the uploads. Otherwise the fields below are zero,
-	// except for Tier.
+	// except for Tier, and for Damage if the node has just found some for [ListBackups].
 	Uploading bool `json:"uploading"`
 	// LagSeconds is an upper bound for the age of the oldest acknowledged change that is not backed up yet, or 0. It
 	// never exceeds the time since this leader's election. EndOffset is the global offset up to which all records are

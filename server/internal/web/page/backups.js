@@ -2,8 +2,8 @@
 
 import { get } from "./api.js";
 import { badge, card, code, command, el, emptyState, facts, heading, patch, quiet, svg } from "./dom.js";
-import { bytes, duration, moment, period } from "./format.js";
-import { fromHealth, health, serverNow } from "./health.js";
+import { bytes, duration, period, time } from "./format.js";
+import { fromHealth, health, leader, serverNow } from "./health.js";
 import { finding } from "./overview.js";
 import { table } from "./table.js";
 
@@ -20,12 +20,22 @@ export function backupsView(view) {
   const read = async (resource, parameters, signal) => {
     // A first base backup usually follows within moments.
     const isRecent = listing?.restore_windows.length > 0 && Date.now() - listedAt < listingInterval;
-    if (!isRecent) [listing, listedAt] = [await get(resource, parameters, signal, listingTimeout), Date.now()];
+    if (isRecent) return listing;
+    try {
+      [listing, listedAt] = [await get(resource, parameters, signal, listingTimeout), Date.now()];
+    } catch (error) {
+      listing = undefined;
+      throw error;
+    }
     return listing;
   };
-  const show = (backups) => patch(content, backups.location ? [problems(backups), windows(backups), baseBackups(backups)] : noBucket());
+  const summary = fromHealth(view, (cluster) => uploads(cluster, listing));
+  const show = (backups) => {
+    patch(content, backups.location ? [problems(backups), windows(backups), baseBackups(backups)] : noBucket());
+    if (health.cluster) patch(summary, uploads(health.cluster, listing));
+  };
   const about = "The leader uploads the log to a bucket continuously, so that you can restore the cluster to a point in time.";
-  return [heading("Backups", { about }), fromHealth(view, uploads), view.poll({ resource: "backups", read, show }, content)];
+  return [heading("Backups", { about }), summary, view.poll({ resource: "backups", read, show }, content)];
 }
 
 function noBucket() {
@@ -34,13 +44,14 @@ function noBucket() {
 }
 
 // uploads shows the state of backups and tiered storage, as reported by the leader, the only node that uploads.
-function uploads({ nodes }) {
-  const upload = nodes.map((n) => n.status?.bucket).find((b) => b?.uploading);
-  if (!upload) return false;
+function uploads({ nodes }, listing) {
+  const upload = leader()?.status.bucket;
+  if (!nodes.some((n) => n.status?.bucket)) return false;
+  if (!upload?.uploading) return el("div", { id: "bucket" }, facts({ Status: badge("warn", "Unknown: no leader reports uploads") }));
   const isTiered = upload.tier?.objects || upload.tier?.backlog_bytes;
   return el("div", { id: "bucket" },
     facts({
-      Status: uploadState(upload),
+      Status: uploadState(upload, listing),
       Location: upload.location,
       "Upload lag": duration(upload.lag_seconds),
       "Kept for": upload.keep_seconds > 0 ? period(upload.keep_seconds * 1000) : "no limit",
@@ -50,12 +61,16 @@ function uploads({ nodes }) {
     upload.problem && el("p", { class: "problem" }, upload.problem));
 }
 
-function uploadState({ refused, problem, damage, needs_base_backup, lag_seconds, interval_seconds }) {
+// uploadState also needs the listing of the bucket, because the leader looks for missing objects only every few hours.
+function uploadState({ refused, problem, damage, tier, needs_base_backup, lag_seconds, interval_seconds }, listing) {
+  if (health.failure) return badge("idle", "Unknown");
   if (refused) return badge("bad", "Refused");
   if (problem) return badge("bad", "Failing");
-  if (damage) return badge("bad", "Damaged");
+  if (damage || tier?.damage || tier?.direct?.damage || listing?.problems.length > 0) return badge("bad", "Damaged");
   if (needs_base_backup) return badge("warn", "Uploading a base backup");
-  return lag_seconds > 2 * interval_seconds ? badge("warn", "Lagging") : badge("good", "Up to date");
+  if (lag_seconds > interval_seconds) return badge("warn", "Lagging");
+  const isRestorable = listing?.restore_windows.length > 0 && listing.cluster === leader().status.cluster.id;
+  return isRestorable ? badge("good", "Up to date") : badge("idle", "Not confirmed");
 }
 
 function problems({ problems: texts, cluster }) {
@@ -69,9 +84,10 @@ function problems({ problems: texts, cluster }) {
 function windows({ restore_windows: all, base_backups, location, listed }) {
   const title = "What can be restored";
   if (all.length === 0) return card("windows", title, null, el("p", {}, "Nothing yet, because the bucket has no complete base backup."));
+  // These times keep their milliseconds, because a restore refuses a time before the first base backup.
   const columns = [
-    { title: "From", cell: (w) => moment(w.from) },
-    { title: "Until", cell: (w) => [moment(w.until), " ", quiet(`(${ago(w.until)})`)] },
+    { title: "From", cell: (w) => time(w.from) },
+    { title: "Until", cell: (w) => [time(w.until), " ", quiet(`(${ago(w.until)})`)] },
     { title: "Length", numeric: true, cell: (w) => duration((Date.parse(w.until) - Date.parse(w.from)) / 1000) },
   ];
   return card("windows", title, quiet(`listed ${ago(listed)}`),
@@ -79,11 +95,9 @@ function windows({ restore_windows: all, base_backups, location, listed }) {
     table(columns, all.slice(-maxRows).reverse()),
     el("p", {}, "You can restore the cluster to any time in these periods. A period ends with its last upload, so it does not grow while ",
       "the cluster is idle. This command restores the newest state into a new directory. For an earlier state, add a time such as ",
-      code(`--until ${secondAfter(all.at(-1).from)}`), "."),
+      code(`--until ${all.at(-1).from}`), "."),
     command(`zue-server restore ${shellWord(location)} NEW_DIRECTORY`));
 }
-
-const secondAfter = (time) => new Date(Date.parse(time) + 1000).toISOString().replace(/\.\d+/, "");
 
 const shellWord = (text) => (/^[\w/:.-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`);
 
@@ -102,7 +116,7 @@ function timeline(all, bases) {
 
 function baseBackups({ base_backups: all }) {
   const columns = [
-    { title: "Time", cell: (b) => !b.damaged && moment(b.time) },
+    { title: "Time", cell: (b) => !b.damaged && time(b.time) },
     { title: "Name", cell: (b) => [code(b.name), b.damaged && [" ", badge("bad", "damaged")]] },
     { title: "Size", numeric: true, cell: (b) => !b.damaged && bytes(b.bytes) },
   ];
