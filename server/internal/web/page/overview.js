@@ -107,9 +107,10 @@ function totals({ nodes }, topicCount) {
     Reads: traffic("read_"),
     "On disk": tile(bytes(status.file_bytes), [free > 0 && `${bytes(free)} free`, tiered > 0 && `, ${bytes(tiered)} tiered`]),
     Topics: tile(link("#/topics", topicCount === undefined ? "–" : exact(topicCount)), `${bytes(status.live_bytes)} of records`),
-    Connections: tile(link("#/clients", exact(statuses.reduce((sum, s) => sum + s.connections, 0))), "on all nodes"),
-    Nodes: tile(link("#/nodes", `${statuses.length} of ${nodes.length}`),
-      status.cluster.leader ? `node ${status.cluster.leader} leads` : "no leader"),
+    Connections: tile(link("#/clients", exact(statuses.reduce((sum, s) => sum + s.connections, 0))),
+      statuses.length === nodes.length ? "on all nodes" : `on ${statuses.length} of ${nodes.length} nodes`),
+    Nodes: tile(link("#/nodes", health.failure ? "unknown" : `${statuses.length} of ${nodes.length}`),
+      !health.failure && (status.cluster.leader ? `node ${status.cluster.leader} leads` : "no leader")),
   }, "tiles");
 }
 
