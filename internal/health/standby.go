@@ -1,6 +1,7 @@
 package health
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"slices"
@@ -89,17 +90,45 @@ func (c *Cluster) OwnStandbyStatus(id uint16) *api.StandbyStatus {
 	return nil
 }
 
+// HasNewerLog reports whether promoting the node other would lose less than promoting the standby.
+func HasNewerLog(other, standby *api.Status) bool {
+	x, y := other.Standby, standby.Standby
+	switch {
+	case x == nil || !x.Complete:
+		return false
+	case x.KeptLog != "" || y.KeptLog != "" || !y.Complete:
+		return x.CompleteUpTo.After(y.CompleteUpTo)
+	}
+	return cmp.Or(cmp.Compare(x.LastTerm, y.LastTerm), cmp.Compare(other.EndOffset, standby.EndOffset)) > 0
+}
+
+// NewestStandby returns the responding node whose promotion would lose the least, or 0 if none has a complete log.
+func (c *Cluster) NewestStandby() uint16 {
+	var newest Node
+	for _, n := range c.Nodes {
+		isComplete := n.Status != nil && n.Status.Standby != nil && n.Status.Standby.Complete
+		if isComplete && (newest.Status == nil || HasNewerLog(n.Status, newest.Status)) {
+			newest = n
+		}
+	}
+	return newest.ID
+}
+
 // standbyWarnings returns an urgent problem for each standby that is cut off from the first site, or for which the
 // cluster has stopped waiting.
 func (c *Cluster) standbyWarnings() (found []string) {
+	var choice string
+	if newest := c.NewestStandby(); newest != 0 && len(c.Standbys()) > 1 {
+		choice = fmt.Sprintf("; of those that respond, standby %d has the newest log", newest)
+	}
 	for _, id := range c.Standbys() {
 		own := c.OwnStandbyStatus(id)
 		// A standby that has just started knows no leader, but does not report a lost cluster yet.
 		isCutOff := own != nil && (!own.ReachesCluster || c.Node(id).Status.Cluster.Leader == 0)
 		if isCutOff && c.OnlyStandbysRespond() {
 			found = append(found, fmt.Sprintf("standby %d has not heard from a leader for %s, and no voter responds: "+
-				`check the link to the first site; if that site is lost, see "zue-client cluster promote --help"`,
-				id, units.Duration(time.Duration(own.LeaderSilentSeconds)*time.Second)))
+				`check the link to the first site; if that site is lost, see "zue-client cluster promote --help"%s`,
+				id, units.Duration(time.Duration(own.LeaderSilentSeconds)*time.Second), choice))
 		}
 		if r := c.Replica(id); r != nil && r.Overdue {
 			found = append(found, fmt.Sprintf("standby %d is behind by %s, and cleaning no longer waits for it, "+

@@ -46,6 +46,7 @@ type node struct {
 	Clients *api.ClientList `json:"clients,omitempty" hidden:"true"`
 
 	received time.Time // when the node has responded
+	isSelf   bool
 }
 
 // cluster is the response of GET /v1/cluster: the state of all nodes, as the console shows it.
@@ -56,6 +57,9 @@ type cluster struct {
 	Refusing string   `json:"refusing" doc:"Why appends are refused, or empty."`
 	Nodes    []node   `json:"nodes"`
 	Warnings []string `json:"warnings"`
+
+	ServedBy      uint16 `json:"served_by,omitempty" doc:"The node that has sent this response."`
+	NewestStandby uint16 `json:"newest_standby,omitempty" doc:"Of the standbys that respond, the one whose promotion would lose the least. Absent if none is known to have a complete log."`
 
 	Problems    []finding          `json:"problems" doc:"All findings of zue-client doctor, the most urgent first. Empty if the user may not monitor the cluster."`
 	Permissions clusterPermissions `json:"permissions"`
@@ -121,7 +125,7 @@ func (s *Server) node(x *session, q nodeQuery) (node, error) {
 	if err != nil {
 		return node{}, err
 	}
-	n := node{Node: st.Cluster.Node, Address: st.Cluster.Address, Status: &st, received: time.Now()}
+	n := node{Node: st.Cluster.Node, Address: st.Cluster.Address, Status: &st, received: time.Now(), isSelf: true}
 	if st.Restricted {
 		return n, nil
 	}
@@ -152,6 +156,7 @@ func (s *Server) describeCluster(x *session, q *clusterQuery) (c cluster, err er
 		return c, err
 	}
 	c.Now = time.Now().UnixMilli()
+	c.ServedBy = c.Nodes[slices.IndexFunc(c.Nodes, func(n node) bool { return n.isSelf })].Node
 	c.User = x.Identity.Name
 	c.ReadOnly = x.checkWritable() != nil
 	c.Permissions = permissionsOf(x)
@@ -209,6 +214,7 @@ func (c *cluster) assessHealth() {
 	}
 	all := health.NewCluster(nodes)
 	c.Refusing = whyAppendsAreRefused(&all)
+	c.NewestStandby = all.NewestStandby()
 	c.Warnings, c.Problems = []string{}, []finding{}
 	if slices.ContainsFunc(c.Nodes, func(n node) bool { return n.Status != nil && n.Status.Restricted }) {
 		return // the fields that are hidden from the client would look like problems

@@ -228,23 +228,11 @@ func (poll *statusPoll) againstTakeover(standby *api.Status, force bool) string 
 		case n.Status == nil && slices.Contains(standby.Cluster.Standbys, n.ID) && !n.IsDrill():
 			return fmt.Sprintf("standby %d does not respond, so it may have newer records: start it, "+
 				"or make sure that nobody has promoted it, and pass --force", n.ID)
-		case n.Status != nil && n.Status.Cluster.ID == standby.Cluster.ID && hasNewerLog(n.Status, standby):
+		case n.Status != nil && n.Status.Cluster.ID == standby.Cluster.ID && health.HasNewerLog(n.Status, standby):
 			return fmt.Sprintf("node %d has newer records: promote that node, or pass --force", n.ID)
 		}
 	}
 	return ""
-}
-
-// hasNewerLog reports whether promoting the node other would lose less than promoting the standby.
-func hasNewerLog(other, standby *api.Status) bool {
-	x, y := other.Standby, standby.Standby
-	switch {
-	case x == nil || !x.Complete:
-		return false
-	case x.KeptLog != "" || y.KeptLog != "" || !y.Complete:
-		return x.CompleteUpTo.After(y.CompleteUpTo)
-	}
-	return cmp.Or(cmp.Compare(x.LastTerm, y.LastTerm), cmp.Compare(other.EndOffset, standby.EndOffset)) > 0
 }
 
 // callPromote sends a request to the only node of s.

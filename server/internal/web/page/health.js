@@ -1,7 +1,7 @@
 // Keeps the state of the cluster, and shows it in the headline of all views.
 
 import { explain, get } from "./api.js";
-import { $, el, patch } from "./dom.js";
+import { $, commas, el, link, patch } from "./dom.js";
 import { count } from "./format.js";
 import { forgetRates, repeat } from "./view.js";
 
@@ -11,6 +11,7 @@ const hour = 3600e3;
 export const health = Object.assign(new EventTarget(), {
   cluster: null,
   failure: "", // why the last request has failed
+  loginFailed: false, // the failure is that of the identity provider, so other nodes would not help
   samples: new Map(), // of each node, by its number, oldest first
   clockOffset: 0, // of the node's clock from the browser's, in milliseconds
 });
@@ -19,7 +20,9 @@ export const mayMonitor = () => !health.cluster.nodes.some((n) => n.status?.rest
 
 export const serverNow = () => Date.now() + health.clockOffset;
 
-export const leader = () => health.cluster.nodes.find((n) => n.status?.cluster?.leader === n.node);
+// A node that is cut off may still believe that it leads, but in an earlier term.
+export const leader = () =>
+  health.cluster.nodes.filter((n) => n.status?.cluster?.leader === n.node).sort((a, b) => b.status.cluster.term - a.status.cluster.term)[0];
 
 // bestStatus returns the status of the leader, or else that of any node.
 export const bestStatus = () => (leader() ?? health.cluster.nodes.find((n) => n.status)).status;
@@ -61,6 +64,7 @@ async function update(signal) {
   } catch (error) {
     if (signal.aborted) return;
     health.failure = explain(error);
+    health.loginFailed = error.status === 401;
   }
   if (!ratesAreCurrent()) forgetRates(document);
   showHeadline();
@@ -101,15 +105,28 @@ export function showTitle() {
   document.title = `${mark}${$("h1").textContent} · Zue`;
 }
 
+/**
+ * otherConsoles links to the current view on the nodes that were running when this one last responded.
+ * @returns {Array | false}
+ */
+function otherConsoles() {
+  const { nodes = [], served_by } = health.cluster ?? {};
+  const urlOf = ({ address }) => `${location.protocol}//${address}/${location.hash}`;
+  const others = nodes.filter((n) => n.node !== served_by && n.status && n.address && URL.canParse(urlOf(n)));
+  const links = others.map((n) => link(urlOf(n), el("u", {}, `node ${n.node}`)));
+  return links.length > 0 && [". Open the console of ", commas(links), "."];
+}
+
 function headline() {
-  if (health.failure) return { level: "alarm", text: `No current data: ${health.failure}` };
+  if (health.failure) return { level: "alarm", text: [`No current data: ${health.failure}`, !health.loginFailed && otherConsoles()] };
   const { refusing, nodes, problems } = health.cluster;
   if (refusing) return { level: "alarm", text: `Appends are refused: ${refusing}` };
 
   const up = nodes.filter((n) => n.status).length;
   let text = `${up} of ${nodes.length} nodes reachable`;
-  if (up === nodes.length && mayMonitor()) text = `${up} of ${up} nodes healthy`;
+  if (up === nodes.length && mayMonitor() && problems.length === 0) text = `${up} of ${up} nodes healthy`;
   if (nodes.length === 1) text = "One server";
-  if (problems.length === 0) return { level: up === nodes.length ? "good" : "bad", text };
+  const calm = mayMonitor() ? "good" : "idle"; // other users get no findings
+  if (problems.length === 0) return { level: up === nodes.length ? calm : "bad", text };
   return { level: problems.some((p) => p.urgent) ? "bad" : "warn", text: `${text}, ${count(problems.length, "warning")}` };
 }

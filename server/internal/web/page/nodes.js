@@ -1,9 +1,12 @@
 // The pages of the nodes and of the standbys.
 
 import { badge, bar, card, code, command, el, emptyState, facts, heading, quiet } from "./dom.js";
-import { bytes, duration, number } from "./format.js";
-import { bestStatus, fromHealth, leader } from "./health.js";
+import { bytes, duration, exact, moment, number } from "./format.js";
+import { bestStatus, fromHealth, health, leader } from "./health.js";
 import { table } from "./table.js";
+
+// longStandbyLag is the lag, in seconds, at which zue-client doctor reports a standby that is missing only a few records.
+const longStandbyLag = 60;
 
 const nodeName = (n) => [el("b", {}, n.node), " ", quiet(n.address)];
 
@@ -13,11 +16,16 @@ function replicaOf({ node }) {
   return replicas.sort((a, b) => a.last_contact_ms - b.last_contact_ms)[0];
 }
 
+/** @type {(node: {node: number}) => boolean} */
+const keepsUp = (node) => replicaOf(node)?.in_sync && (replicaOf(node).lag_seconds ?? 0) < longStandbyLag;
+
 function nodeState(n) {
+  if (health.failure) return badge("idle", "unknown");
   if (!n.status) return badge("bad", "unreachable", n.error);
   if (n.status.failed) return badge("bad", "failed", n.status.failed);
-  if (!leader()) return badge("warn", "no leader");
-  return n === leader() || replicaOf(n)?.in_sync ? badge("good", "in sync") : badge("warn", "behind");
+  if (n.status.cluster.damaged > 0) return badge("bad", "damaged");
+  if (!leader()) return badge("warn", n.status.cluster.leader ? "leader unreachable" : "no leader");
+  return n === leader() || keepsUp(n) ? badge("good", "in sync") : badge("warn", "behind");
 }
 
 export function nodesView(view) {
@@ -67,10 +75,13 @@ export function standbysView(view) {
     const value = replicaOf(n)?.[field];
     return value === undefined ? "unknown" : format(value);
   } });
+  const isChoice = (n) => !leader() && n.node === health.cluster.newest_standby;
   const columns = [
     { title: "Standby", cell: nodeName },
-    { title: "Status", cell: (n) => (!n.status && replicaOf(n)?.in_sync ? badge("good", "in sync") : nodeState(n)) },
-    { title: "Log", cell: (n) => standbyLog(n.status?.standby) },
+    { title: "Status", cell: (n) => (!n.status && !health.failure && keepsUp(n) ? badge("good", "in sync") : nodeState(n)) },
+    { title: "Log", cell: (n) => [standbyLog(n.status?.standby), isChoice(n) && [" ", badge("info", "newest")]] },
+    { title: "Complete up to", cell: (n) => (n.status?.standby?.complete_up_to ? moment(n.status.standby.complete_up_to) : "unknown") },
+    { title: "Records", numeric: true, cell: ({ status }) => (status && !status.standby?.kept_log ? exact(status.end_offset) : "unknown") },
     figure("Time behind", "lag_seconds", duration),
     figure("Bytes behind", "lag_bytes", bytes),
     { title: "Last contact", numeric: true, cell: lastContact },
@@ -84,14 +95,14 @@ export function standbysView(view) {
   return [heading("Standbys", { about }), fromHealth(view, render)];
 }
 
-// lastContact asks the standby itself if the leader does not respond, because the time then bounds what a promotion would lose.
+// lastContact does not ask the standby, which counts from its own start, so that a stale one can seem to be the most recent.
 function lastContact(node) {
-  const seconds = replicaOf(node) ? replicaOf(node).last_contact_ms / 1000 : node.status?.standby?.leader_silent_seconds;
-  return seconds === undefined ? "unknown" : `${duration(seconds)} ago`;
+  return replicaOf(node) ? `${duration(replicaOf(node).last_contact_ms / 1000)} ago` : "unknown";
 }
 
 function standbyLog(standby) {
   if (!standby) return "unknown";
+  if (standby.shorter_retention) return badge("bad", "retention too short");
   if (standby.kept_log) return badge("warn", "copying again");
   return standby.complete ? badge("good", "complete") : badge("bad", "incomplete");
 }
@@ -103,9 +114,14 @@ function noStandbys(nodes) {
 }
 
 function takingOver(standbys) {
+  const newest = health.cluster.nodes.find((n) => n.node === health.cluster.newest_standby);
+  const warning = (n) => el("p", { class: "note" }, `Standby ${n.node} does not respond, so it may have newer records.`);
   return card("taking-over", "Moving to the second site", null,
     el("p", {}, "While both sites are running, a planned switch loses no record:"),
     command(`zue-client cluster switch ${standbys.map((n) => n.node).join(" ")}`),
-    el("p", {}, "If the first site is lost, promote a standby. The records by which it is behind are then missing:"),
-    command(`zue-client cluster promote ${standbys[0].node} --nodes ${standbys[0].address || "HOST:PORT"}`));
+    el("p", {}, "If the first site is lost, promote the standby with the newest log. The records by which it is behind are then missing:"),
+    newest
+      ? command(`zue-client cluster promote ${newest.node} --nodes ${newest.address || "HOST:PORT"}`)
+      : el("p", { class: "note" }, "No standby is known to have a complete log. Run ", code("zue-client status"), " at the second site."),
+    newest && standbys.filter((n) => !n.status).map(warning));
 }
