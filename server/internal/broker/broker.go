@@ -81,12 +81,11 @@ type Broker struct {
 	deadlines  *deadlines            // of long polls
 	operations map[string]*Operation // the handlers of administrative operations, by name
 	traffic    traffic               // the byte rates and the usage of clients
-	prefixes   prefixAccounts        // the usage of prefixes that have quotas
-	reports    usageReports          // the same, for lists of quotas and for metrics
 	audit      *auditLog
 	schemas    *registry.Store
 	parser     *registry.Parser
 	directState
+	prefixState
 	topicGuards
 
 	// damageCount is the number of damaged ranges that the last scrub found in segment files. It is at least 1 if a

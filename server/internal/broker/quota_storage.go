@@ -35,6 +35,12 @@ const (
 	impossibleOffset = math.MaxInt64
 )
 
+// prefixState has the usage of the prefixes that have quotas.
+type prefixState struct {
+	prefixes prefixAccounts // for the enforcement
+	reports  usageReports   // for lists of quotas, and for metrics
+}
+
 // prefixAccounts has the leader's state of the quotas for prefixes.
 type prefixAccounts struct {
 	addingPartitions sync.Mutex // is held from counting a prefix's partitions until the new ones are committed
