@@ -77,8 +77,9 @@ func TestGroupBehindOpenTransaction(t *testing.T) {
 				a.putAged("default", 0, make([]int, 1000)...)
 				a.requireStatus("keeping_up") // most transactions end in a moment
 
-				time.Sleep(11 * time.Second)
-				a.requireStatus("blocked", "1001 records", "open transaction")
+				time.Sleep(21 * time.Second) // the status of the cluster has a sample from up to 10 s ago
+				a.requireStatus("blocked", "1001 records", `open transaction "forgotten"`)
+				a.see("/v1/cluster", "open transactions block 1 group")
 				a.see("/v1/groups/g", `"end_offset":1002,"lag":1002`, `"blocked":1001`, `"blocked_by":"forgotten"`)
 				a.see("/metrics", `zue_group_lag_records{group="g",topic="default"} 100`,
 					`zue_group_blocked_records{group="g",topic="default"} 1001`)
@@ -90,6 +91,7 @@ func TestGroupBehindOpenTransaction(t *testing.T) {
 
 				require.NoError(t, producer.EndTransaction(t.Context(), kgo.TryCommit))
 				a.requireStatus("keeping_up")
+				require.NotContains(t, a.want(http.StatusOK, "GET /v1/cluster", ""), "transactions block")
 			})
 		})
 	}

@@ -436,6 +436,9 @@ func (in *instance) describe(st *api.Status) {
 	for _, n := range in.groups.LostRecords() {
 		st.LostRecords += n
 	}
+	if st.Transactions.Open > 0 { // otherwise the sample is out of date
+		st.BlockedGroups = in.groups.BlockedGroups()
+	}
 	st.QueuesFullOfDelays = in.groups.FullOfDelays()
 	if err := in.users.CheckNotRolledBack(); err != nil {
 		st.Warnings = append(st.Warnings, err.Error())

@@ -17,8 +17,8 @@ const LongTransaction = 15 * time.Minute
 // Clients choose these ids, so they cannot be trusted.
 var plainID = regexp.MustCompile(`^\w[\w.:-]*$`)
 
-// Transactions returns a problem if the oldest open transaction has blocked consumers for too long, and another if
-// aborted transactions are piling up.
+// Transactions returns a problem if the oldest open transaction is too old, one if transactions block groups, and
+// one if aborted transactions are piling up.
 func (c *Cluster) Transactions() (found []Problem) {
 	if c.Leader == nil {
 		return nil
@@ -26,6 +26,10 @@ func (c *Cluster) Transactions() (found []Problem) {
 	t := &c.Leader.Transactions
 	if t.Oldest != nil && t.Oldest.AgeSeconds >= LongTransaction.Seconds() {
 		found = append(found, Problem{Text: c.longTransaction(t.Oldest)})
+	}
+	if n := c.Leader.BlockedGroups; n > 0 {
+		found = append(found, Problem{Text: fmt.Sprintf(
+			`open transactions block %s: "zue-client transaction list" shows the transactions`, units.Count(n, "group"))})
 	}
 	// The cluster tracks each aborted transaction until all nodes have removed its records, up to a limit. The nodes
 	// speed up the removal at a quarter of that limit, so a healthy cluster stays below half of it.

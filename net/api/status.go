@@ -64,6 +64,9 @@ type Status struct {
 	// LostRecords counts the records between the committed offsets of consumer groups and the log start offsets. Only
 	// the leader reports it.
 	LostRecords int `json:"lost_records,omitempty"`
+	// BlockedGroups counts the groups that have waited for an open transaction for 10 seconds or more. Only the leader
+	// reports it, from a sample that is at most 10 seconds old.
+	BlockedGroups int `json:"blocked_groups,omitempty"`
 	// QueuesFullOfDelays counts the partitions in which a share group delivers no new jobs, because too many wait for a
 	// retry.
 	QueuesFullOfDelays int `json:"queues_full_of_delays,omitempty"`

@@ -87,6 +87,8 @@ type View struct {
 	Outcomes
 	// Removal is the zero value if the partition has lost no record since [SafeDefaultsLevel].
 	Removal Removal
+	// OpenProducer is the producer id of the oldest open transaction. It is valid only if LastStableOffset < End.
+	OpenProducer int64
 }
 
 // View returns a snapshot of a partition's offsets and aborted transactions. It fails like [Reader.Usage].
@@ -98,24 +100,16 @@ func (r *Reader) View(partition uint32) (View, error) {
 	case p != nil:
 		u := Usage{*r.topics.logStartOffset(partition), p.committed.endOffset, p.committed.bytes}
 		if planted.Bug("open records visible") {
-			return View{u, u.End, r.outcomes(), r.removals.byPartition[partition]}, nil
+			return View{u, u.End, r.outcomes(), r.removals.byPartition[partition], 0}, nil
 		}
 		// The last stable offset is where the oldest open transaction begins, clamped to the partition's offsets.
-		lastStable := max(u.Start, min(u.End, r.transactions.open.firstOpen(partition).firstOffset))
-		return View{u, lastStable, r.outcomes(), r.removals.byPartition[partition]}, nil
+		oldest := r.transactions.open.firstOpen(partition)
+		lastStable := max(u.Start, min(u.End, oldest.firstOffset))
+		return View{u, lastStable, r.outcomes(), r.removals.byPartition[partition], oldest.id}, nil
 	case !r.log.fullyLoaded():
 		return View{}, ErrStillLoading
 	}
 	return View{}, ErrUnknown
-}
-
-// FirstOpenProducer returns the producer id of the transaction that holds back a partition's last stable offset, and
-// whether there is one.
-func (r *Reader) FirstOpenProducer(partition uint32) (id int64, found bool) {
-	r.mu.RLock()
-	defer r.mu.RUnlock()
-	first := r.transactions.open.firstOpen(partition)
-	return first.id, first.firstOffset != math.MaxUint64
 }
 
 // LogView is a consistent snapshot of the state of transactions across all partitions.

@@ -8,6 +8,7 @@ import (
 	"context"
 	"fmt"
 	"math"
+	"net/http"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -232,6 +233,14 @@ var faults = []fault{
 		least:  100_001,
 	},
 	{name: "a group stalls", cause: stallGroup, alerts: []string{"ZueGroupStalled"}, shown: "zue_group_lag", least: 1},
+	{
+		name:   "a group loses records",
+		cause:  loseRecords,
+		alerts: []string{"ZueGroupLostRecords"},
+		shown:  "zue_group_lost",
+		least:  1,
+	},
+	{name: "a job runs for long", cause: lockJob, shown: "zue_queue_locked", least: 1},
 	{
 		name:   "a job is old",
 		cause:  leaveJob,
@@ -699,6 +708,25 @@ func stallGroup(s *scene) func() {
 	return nil
 }
 
+func loseRecords(s *scene) func() {
+	stallGroup(s)
+	require.NoError(s.t, succeeded(s.run("topic trim", "default", "--before", "1", "--yes")))
+	r := s.run("doctor")
+	require.Contains(s.t, r.Stdout, `group "g" has lost 1 record`)
+	return nil
+}
+
+func lockJob(s *scene) func() {
+	s.append(s.dial(client.Options{}), 1)
+	require.NoError(s.t, succeeded(s.run("group alter", "g", "share.record.lock.duration.ms=1h")))
+	url := "http://" + s.nodes[0].Address() + "/v1/queues/g/receive"
+	response, err := http.Post(url, "application/json", strings.NewReader(`{"topic":"default","wait":"30s"}`))
+	require.NoError(s.t, err)
+	require.NoError(s.t, response.Body.Close())
+	require.Equal(s.t, http.StatusOK, response.StatusCode)
+	return nil
+}
+
 func leaveJob(s *scene) func() {
 	job := &kgo.Record{Topic: "default", Timestamp: time.Now().Add(-2 * time.Hour)}
 	require.NoError(s.t, s.kafka().ProduceSync(s.t.Context(), job).FirstErr())
@@ -718,6 +746,7 @@ func failDeadLetter(s *scene) func() {
 		}
 		return nil
 	})
+	require.Regexp(s.t, `group "g" cannot write .*missing.*does not exist`, s.run("doctor").Stdout)
 	return nil
 }
 

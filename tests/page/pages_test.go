@@ -175,19 +175,9 @@ func TestCalculations(t *testing.T) {
 	call := func(module, expression string) string {
 		return evaluate[string](b, `import(%s).then((m) => String(`+expression+`))`, b.base+module)
 	}
-	for group, want := range map[string]string{
-		`lag: 0, members: 0`:                                                               "Up to date",
-		`lag: 5, members: 0, lag_time: { seconds: 0 }`:                                     "Up to date", // only aborted records are left
-		`lag: 27, members: 1, lag_time: { seconds: 2 }`:                                    "Keeping up",
-		`lag: 27, members: 0, lag_time: { seconds: 2 }`:                                    "Keeping up",
-		`lag: 43440, members: 0, lag_time: { seconds: 900 }`:                               "Stopped",
-		`lag: 9, members: 0, lag_time: { seconds: 2, at_least: true }`:                     "Stopped",
-		`lag: 9, members: 1, lag_trend: { growth_per_second: 1, progress_per_second: 0 }`:  "Stalled",
-		`lag: 9, members: 0, lag_trend: { growth_per_second: 1, progress_per_second: 1 }`:  "Falling behind",
-		`lag: 9, members: 1, lag_trend: { growth_per_second: -1, progress_per_second: 1 }`: "Catching up",
-		`lag: 9, members: 1`: "Behind",
-	} {
-		require.Equal(t, want, call("lag.js", "m.lagState({"+group+"}).textContent"), group)
+	// A leader of another version may report no status, or one that this console does not know.
+	for _, group := range []string{`lag: 0`, `lag: 0, status: "of_the_future"`} {
+		require.Equal(t, "Unknown", call("lag.js", `m.groupStatus({`+group+`})[0][1].textContent`), group)
 	}
 	require.Equal(t, `node 2: it failed (a: b),run "x: y"`, call("overview.js", `m.splitRemedy('node 2: it failed (a: b): run "x: y"')`))
 	require.Equal(t, "nodes 1, 2: it failed", call("overview.js", `m.splitRemedy("nodes 1, 2: it failed")`))

@@ -150,10 +150,14 @@ groups:
         labels: {severity: warning}
         annotations: {summary: "aborted transactions are piling up, so new transactions may soon be refused"}
       - alert: ZueGroupStalled
-        expr: max by (group, topic) (zue_group_lag_records > 0 and changes(zue_group_position_records[5m]) == 0)
+        expr: max by (group, topic) (zue_group_lag_records > 0 and changes(zue_group_position_records[5m]) == 0 unless zue_queue_locked_records)
         for: 15m
         labels: {severity: warning}
         annotations: {summary: "group {{ $labels.group }} lags in {{ $labels.topic }}, and has made no progress for 15 minutes"}
+      - alert: ZueGroupLostRecords
+        expr: max by (group) (max_over_time(zue_group_lost_records[5m])) > 0
+        labels: {severity: warning}
+        annotations: {summary: "records were removed before group {{ $labels.group }} read them"}
       - alert: ZueUnusedOffsetsDeleted
         expr: increase(zue_limit_reached_total{limit="unused_offsets"}[30m]) > 0
         labels: {severity: warning}

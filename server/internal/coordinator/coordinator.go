@@ -80,6 +80,8 @@ type Coordinator struct {
 	measuring  sync.Mutex // held while the offsets of all groups are copied, one group at a time
 	recentLags lagSamples
 
+	blockedGroups atomic.Int64 // how many groups were blocked at the last sample of the lags
+
 	deadLetterFailures atomic.Pointer[map[string]deadLetterFailure] // by share group; the map is never changed
 	drops              *dropReport                                  // the jobs that share groups have given up on without a dead letter
 

@@ -250,9 +250,21 @@ func (s lagsAt) find(hash uint64) *hashedLag {
 // recordLags samples the groups' lags at each interval, until the server stops.
 func (c *Coordinator) recordLags() {
 	for c.scheduler.Sleep(c.limits.Stopping, sampleInterval) == nil {
-		c.recentLags.add(lagsAt{c.now(), c.largestLags()})
+		now := c.now()
+		lags, backlogs := c.largestLags()
+		c.recentLags.add(lagsAt{now, lags})
+		blocked := int64(0)
+		for _, b := range backlogs {
+			if c.measureBacklog(b, lagTimeBytes/maxSampled).blocker.age >= blockedAfter {
+				blocked++
+			}
+		}
+		c.blockedGroups.Store(blocked)
 	}
 }
+
+// BlockedGroups returns the number of groups that had the status blocked at the last sample, up to maxSampled.
+func (c *Coordinator) BlockedGroups() int { return int(c.blockedGroups.Load()) }
 
 // add appends a sample, and drops the oldest one if there are maxSamples already.
 func (h *lagSamples) add(sample lagsAt) {
@@ -265,20 +277,25 @@ func (h *lagSamples) add(sample lagsAt) {
 }
 
 // largestLags returns the total lags of the maxSampled groups that are furthest behind. It returns nil if this node is
-// not the leader, or if its state machine is replaced during the call.
-func (c *Coordinator) largestLags() (lags []hashedLag) {
+// not the leader, or if its state machine is replaced during the call. mayBeBlocked has, for as many groups, their
+// backlog in the partitions with an old open transaction.
+func (c *Coordinator) largestLags() (lags []hashedLag, mayBeBlocked []backlog) {
 	c.measuring.Lock()
 	defer c.measuring.Unlock()
 	system := c.broker.System()
 	for _, d := range c.list() {
 		g, err := c.confirmedProgress(&system, &d)
 		if err != nil {
-			return nil
+			return nil, nil
 		}
 		lags = append(lags, hashLag(d.Name, g.offsets))
+		held := slices.DeleteFunc(g.offsets, func(o groupOffset) bool { return o.blocker.age < blockedAfter })
+		if len(held) > 0 && len(mayBeBlocked) < maxSampled {
+			mayBeBlocked = append(mayBeBlocked, backlogOf(held, maxPartitionLags))
+		}
 	}
 	slices.SortFunc(lags, func(a, b hashedLag) int { return cmp.Compare(b.lag, a.lag) })
-	return slices.Clone(lags[:min(len(lags), maxSampled)])
+	return slices.Clone(lags[:min(len(lags), maxSampled)]), mayBeBlocked
 }
 
 // of returns the recorded lags of a group, the oldest first.

@@ -27,7 +27,7 @@ type backlog struct {
 // unreadSpan is the range of a partition that a group can read, and has not finished.
 type unreadSpan struct {
 	broker.Span
-	blockedFor time.Duration // the age of the open transaction at its end; 0 if there is none
+	blocker blocker // the open transaction at its end
 }
 
 // backlogOf returns the unread ranges of at most n partitions. It sorts offsets by their lag, in descending order.
@@ -38,7 +38,7 @@ func backlogOf(offsets []groupOffset, n int) (b backlog) {
 			b.partial = true
 			break
 		}
-		b.spans = append(b.spans, unreadSpan{offsets[i].readable, offsets[i].blockedFor})
+		b.spans = append(b.spans, unreadSpan{offsets[i].readable, offsets[i].blocker})
 	}
 	return b
 }
@@ -48,8 +48,8 @@ type backlogAges struct {
 	oldest    *api.LagTime
 	each      []*api.LagTime // in the order of the spans
 	bytesRead int
-	// blockedFor is the age of the oldest open transaction before which the group has nothing left to read.
-	blockedFor time.Duration
+	// blocker is the oldest open transaction before which the group has nothing left to read.
+	blocker blocker
 }
 
 // measureBacklog returns the ages of a group's oldest unread records. It stops after it has read about maxBytes, and
@@ -61,9 +61,11 @@ func (c *Coordinator) measureBacklog(b backlog, maxBytes int) (ages backlogAges)
 	oldest := api.LagTime{AtLeast: b.partial}
 	for _, s := range b.spans {
 		lag := r.lagTime(s.Span, c.now())
-		if reachedTransaction := lag != nil && lag.Seconds == 0 && s.blockedFor > 0; reachedTransaction {
-			lag.Seconds = s.blockedFor.Seconds()
-			ages.blockedFor = max(ages.blockedFor, s.blockedFor)
+		if reachedTransaction := lag != nil && lag.Seconds == 0 && s.blocker.age > 0; reachedTransaction {
+			lag.Seconds = s.blocker.age.Seconds()
+			if s.blocker.age > ages.blocker.age {
+				ages.blocker = s.blocker
+			}
 		}
 		ages.each = append(ages.each, lag)
 		oldest.AtLeast = oldest.AtLeast || lag == nil || lag.AtLeast

@@ -17,9 +17,16 @@ type groupOffset struct {
 	api.GroupOffset
 	queue *QueueState // contains GroupOffset.Queue; nil unless the group is a share group
 
-	readable   broker.Span   // from the first unfinished record up to the open transaction, if any, or to the end
-	blockedFor time.Duration // the age of the open transaction that holds back GroupOffset.Blocked
-	hasRecords bool          // the partition is not empty
+	readable   broker.Span // from the first unfinished record up to the open transaction, if any, or to the end
+	blocker    blocker     // the open transaction that holds back GroupOffset.Blocked
+	hasRecords bool        // the partition is not empty
+}
+
+// blocker is an open transaction that holds back records.
+type blocker struct {
+	producer int64
+	age      time.Duration // 0 if there is no such transaction
+	id       string        // "" if the caller may not describe it
 }
 
 // position returns a number that grows whenever the group finishes a record. For a consumer group, it is the committed
@@ -124,6 +131,7 @@ func (c *Coordinator) consumerGroupProgress(caller *broker.Caller, group string)
 				Lag: b.End - firstUnread, Blocked: b.End - readable.End, Lost: b.Start - min(next, b.Start),
 			},
 			readable:   readable,
+			blocker:    blocker{producer: b.OpenProducer},
 			hasRecords: b.End > b.Start,
 		})
 	}
@@ -141,15 +149,14 @@ func (c *Coordinator) findBlockingTransactions(caller *broker.Caller, offsets []
 		if open == nil {
 			open = peek(c, (*txn.Machine).OpenByProducer)
 		}
-		producer, found := c.node.Catalog().FirstOpenProducer(o.readable.Partition.Number())
-		t, isOpen := open[producer]
-		if !found || !isOpen { // it has just ended
+		t, isOpen := open[o.blocker.producer]
+		if !isOpen { // it has just ended
 			continue
 		}
-		o.blockedFor = max(t.Age, time.Millisecond)
 		if caller.MayUseTransactionalID(api.PermissionDescribe, t.ID) {
 			o.BlockedBy = t.ID
 		}
+		o.blocker = blocker{o.blocker.producer, max(t.Age, time.Millisecond), o.BlockedBy}
 	}
 }
 

@@ -66,6 +66,7 @@ func (c *Coordinator) shareGroupProgress(caller *broker.Caller, group string) (g
 				},
 				queue:      state,
 				readable:   state.backlog,
+				blocker:    blocker{producer: q.Bounds.OpenProducer},
 				hasRecords: q.Bounds.End > q.Bounds.Start,
 			})
 		}

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/zue-log/zue/net/api"
-	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/statelog"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/errcode"
@@ -49,7 +48,7 @@ type Queue struct {
 	// End is the offset up to which the group may read. Backlog counts the offsets before it that are not done.
 	End, Backlog uint64
 	// Bounds has the partition's offsets, from which End was derived.
-	Bounds catalog.Usage
+	Bounds broker.Bounds
 	// Err is why the request was refused for this partition alone.
 	Err error
 }
@@ -80,7 +79,7 @@ func (c *Coordinator) fillShareProgress(m *txn.Machine, group string, queues []Q
 			continue
 		}
 		q.Progress, q.Exists = m.Shares.Progress(group, q.Partition.Number(), b.Start)
-		q.Bounds = b.Usage
+		q.Bounds = b
 		bounds := share.Partition{Stable: b.LastStableOffset, End: b.End}
 		q.End = bounds.ReadableEnd(&settings) // depends on the group's isolation level
 		q.Backlog = q.Progress.Backlog(q.End)

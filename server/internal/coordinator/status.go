@@ -92,10 +92,14 @@ func (t *groupTotals) judge(group string, ages *backlogAges, trend *api.LagTrend
 		report(api.GroupLostRecords, "has lost %s that retention or a trim removed before the group read them: start "+
 			`its consumers, or accept the loss with "zue-client group reset <group> --shift 0"`, units.Count(h.Lost, "record"))
 	}
-	if ages.blockedFor >= blockedAfter {
-		report(api.GroupBlocked, "waits for an open transaction that has held back %s for %s: restart its producer, "+
-			`or abort it; "zue-client group describe" names it`,
-			units.Count(h.Blocked, "record"), units.Duration(ages.blockedFor.Truncate(time.Second)))
+	if b := ages.blocker; b.age >= blockedAfter {
+		transaction := "an open transaction"
+		if b.id != "" {
+			transaction = fmt.Sprintf("the open transaction %.250q", b.id)
+		}
+		report(api.GroupBlocked, `cannot read %s, because %s has not ended for %s: restart its producer, or use `+
+			`"zue-client transaction abort"`,
+			units.Count(h.Blocked, "record"), transaction, units.Duration(b.age.Truncate(time.Second)))
 	}
 	if t.deadLetterFailure != "" {
 		report(api.GroupFailedJobs, "cannot write the dead letters of %s (%s): correct that, or change its setting "+

@@ -39,8 +39,10 @@ func TestMetricsReferencePage(t *testing.T) {
 	st.Prefixes = []api.QuotaUsage{{Used: new(int64)}}
 	st.dropped = []coordinator.GroupCount{{}}
 	st.failing = []coordinator.GroupCount{{}}
+	st.lost = []coordinator.GroupCount{{}}
+	st.uncommitted = []coordinator.GroupCount{{}}
 	st.dropTotals = map[share.State]uint64{share.Rejected: 0}
-	st.lags = []coordinator.Lag{{Partitions: []coordinator.PartitionLag{{Queue: &coordinator.QueueState{}}}}}
+	st.lags = []coordinator.Lag{{Locked: 1, Partitions: []coordinator.PartitionLag{{Queue: &coordinator.QueueState{}}}}}
 	st.Limits, st.Refusals = []api.LimitStatus{{}}, []api.RefusalStatus{{}}
 	st.Bucket = &api.BucketStatus{Uploading: true, NewestBaseBackup: time.Unix(1, 0)}
 	st.groups = map[coordinator.GroupClass]int{{}: 0}

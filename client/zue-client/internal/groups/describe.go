@@ -45,6 +45,7 @@ func (a *app) describeGroup(ctx context.Context, c *client.Client, args []string
 	if g.Type == api.ConsumerGroup && len(g.Members) > 0 {
 		addConsumers(&text, &g)
 	}
+	addHealth(&text, &g)
 	if len(settings) > 0 {
 		text.Add("\nsettings: %s", cli.FormatSettings(settings))
 	}
@@ -59,8 +60,16 @@ func (a *app) describeGroup(ctx context.Context, c *client.Client, args []string
 	return err
 }
 
-// groupPartition is a partition in the output of describe. If the group has committed no offset, Committed and End are
-// -1, and Lag is 0.
+// addHealth adds the status of a group, and its problems.
+func addHealth(text *cli.Table, g *api.Group) {
+	text.Add("\nstatus: %s", cli.Printable(string(statusOf(&g.GroupHealth))))
+	for _, problem := range g.Problems {
+		text.Add("%s", cli.Printable(problem))
+	}
+}
+
+// groupPartition is a partition in the output of describe. If the group has committed no offset, Committed is -1, and
+// Lag is 0. End is -1 if it is unknown.
 type groupPartition struct {
 	Topic     string
 	Partition int32
@@ -93,6 +102,17 @@ func partitionsOf(g *api.Group) []groupPartition {
 			}
 		}
 	}
+	for _, u := range g.Uncommitted {
+		k := key{u.Topic, u.Partition}
+		all[k] = groupPartition{
+			Topic:     u.Topic,
+			Partition: u.Partition,
+			Committed: unknownOffset,
+			End:       int64(u.EndOffset),
+			Client:    all[k].Client,
+			Host:      all[k].Host,
+		}
+	}
 	for _, o := range g.Offsets {
 		k := key{o.Topic, o.Partition}
 		all[k] = groupPartition{
@@ -121,6 +141,8 @@ func addPartitions(text *cli.Table, g *api.Group) {
 		offsets := "-\t-\t-"
 		if p.Committed >= 0 {
 			offsets = fmt.Sprintf("%d\t%d\t%d", p.Committed, p.End, p.Lag)
+		} else if p.End >= 0 {
+			offsets = fmt.Sprintf("-\t%d\t-", p.End)
 		}
 		text.Add("%s\t%d\t%s\t%s",
 			cli.Printable(p.Topic), p.Partition, offsets, cmp.Or(cli.Printable(p.Client+p.Host), "-"))
@@ -169,6 +191,9 @@ func addQueues(text *cli.Table, g *api.Group) {
 		}
 		text.Add("%s\t%d\t%d\t%d\t%d\t%d\t%d\t%d\t%s",
 			cli.Printable(o.Topic), o.Partition, o.Offset, o.Lag, q.Locked, q.Delayed, q.Dropped, q.Dead, age)
+	}
+	for _, u := range g.Uncommitted {
+		text.Add("%s\t%d\t-\t-\t-\t-\t-\t-\t-", cli.Printable(u.Topic), u.Partition)
 	}
 	if len(g.Members) == 0 {
 		return

@@ -1,6 +1,7 @@
 package groups
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -30,7 +31,7 @@ unfinished records. Only Kafka clients are shown as its members.`,
 	list := &cobra.Command{
 		Use:     "list",
 		Aliases: []string{"ls"},
-		Short:   "List all groups with their lag",
+		Short:   "List all groups with their lag and status",
 		Example: "  zue-client group list",
 		Args:    cli.WantArgs(),
 		RunE: a.OnServer(func(cmd *cobra.Command, s cli.Server, _ []string) error {
@@ -94,7 +95,12 @@ type listedGroup struct {
 	State   string  `json:"state"`
 	Members int     `json:"members"`
 	Lag     *uint64 `json:"lag"`
+
+	Status api.GroupStatus `json:"status"`
 }
+
+// statusOf returns the status of a group, which an older server does not report.
+func statusOf(h *api.GroupHealth) api.GroupStatus { return cmp.Or(h.Status, api.GroupUnknown) }
 
 // allGroups returns the groups that the user may describe. Each page of the list gets its own timeout.
 func (a *app) allGroups(ctx context.Context, c *client.Client) (all []api.GroupSummary, _ error) {
@@ -117,15 +123,16 @@ func (a *app) listGroups(ctx context.Context, c *client.Client) error {
 	}
 	var t cli.Table
 	var items []any
-	t.Add("group\ttype\tstate\tmembers\tlag")
+	t.Add("group\ttype\tstate\tmembers\tlag\tstatus")
 	for _, g := range all {
-		s := listedGroup{g.Name, g.Type, g.State, g.Members, &g.Lag}
+		s := listedGroup{g.Name, g.Type, g.State, g.Members, &g.Lag, statusOf(&g.GroupHealth)}
 		lag := fmt.Sprint(g.Lag)
 		if g.Hidden > 0 { // the group has offsets in topics that the user may not describe
 			s.Lag, lag = nil, "?"
 		}
 		items = append(items, s)
-		t.Add("%s\t%s\t%s\t%d\t%s", cli.Printable(s.Group), s.Type, s.State, s.Members, lag)
+		t.Add("%s\t%s\t%s\t%d\t%s\t%s",
+			cli.Printable(s.Group), s.Type, s.State, s.Members, lag, cli.Printable(string(s.Status)))
 	}
 	return a.PrintList(t.String(), items)
 }

@@ -136,7 +136,7 @@ func (a *app) resetGroup(ctx context.Context, c *client.Client, r api.Reset) err
 		a.Warn("group %q has members: stop them first", r.Group)
 	}
 	if r.DryRun {
-		defer a.Warn("dry run: nothing was changed")
+		defer a.Warn("dry run: nothing was changed%s", describeEffect(result.Effect))
 	}
 	var t cli.Table
 	t.Add("topic\tpartition\told\tnew")
@@ -148,6 +148,19 @@ func (a *app) resetGroup(ctx context.Context, c *client.Client, r api.Reset) err
 		t.Add("%s\t%d\t%s\t%d", cli.Printable(o.Topic), o.Partition, old, o.To)
 	}
 	return a.PrintList(t.String(), cli.Items(result.Offsets))
+}
+
+// describeEffect returns the end of the message about a dry run, or "" if the server has not reported the effect.
+func describeEffect(e *api.ResetEffect) string {
+	if e == nil {
+		return ""
+	}
+	text := fmt.Sprintf("; the group would read %s again, skip %d, and have %d to read",
+		units.Count(e.Repeated, "record"), e.Skipped, e.Lag)
+	if e.ClearedFailedJobs > 0 {
+		text += fmt.Sprintf("; %s would leave the list of failed jobs", units.Count(e.ClearedFailedJobs, "job"))
+	}
+	return text
 }
 
 // readOffsets reads the file of --to-file. Fields are separated by spaces, as for rpk, or else by commas or

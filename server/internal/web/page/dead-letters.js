@@ -7,6 +7,7 @@ import { badge, button, code, el, emptyState, link, patch, quiet } from "./dom.j
 import { openConfirmation } from "./form.js";
 import { count, exact, moment } from "./format.js";
 import { marked, preview } from "./payload.js";
+import { recordId } from "./record.js";
 import { RecordBrowser } from "./records.js";
 import { table } from "./table.js";
 import { topicLink } from "./topics.js";
@@ -53,23 +54,28 @@ export function deadLettersTab(view, name) {
 // rangesOf returns the ranges of offsets in a list of jobs, each with its topic and partition.
 const rangesOf = (jobs) => (jobs.partitions ?? []).flatMap(({ ranges, ...partition }) => ranges.map((r) => ({ ...partition, ...r })));
 
+/** @type {(ranges: Array<{first: number, last: number}>) => number} */
+const sizeOf = (ranges) => ranges.reduce((sum, r) => sum + r.last - r.first + 1, 0);
+
 const jobLink = ({ topic, partition }, offset, text) => link(address(["topics", topic], { record: `${partition}-${offset}` }), text);
 
-function failedJobs(view, group, { jobs, unlisted, unwritten_dead_letters: unwritten }) {
+function failedJobs(view, group, { jobs, unlisted, unwritten_dead_letters: unwritten = 0 }) {
   const dropped = rangesOf(jobs).filter((range) => range.state !== "dead-lettered");
+  const total = jobs.count + unlisted + unwritten;
   const topic = group.dead_letter_topic;
   const hidden = group.hidden_offsets > 0;
   const none = hidden ? badge("idle", "Unknown") : badge("good", "No failed jobs");
   const actions = group.permissions.reset && el("div", { class: "actions change" },
     jobs.count > 0 && button(`Send back ${count(jobs.count, "job")}`, () => openRedrive(view, group.name, jobs.count), "primary"),
-    dropped.length > 0 && button("Forget dropped jobs", () => openForget(view, group.name)));
+    dropped.length > 0 && button("Forget dropped jobs", () => openForget(view, group.name, false)),
+    jobs.count + unlisted > sizeOf(dropped) && button("Forget all failed jobs", () => openForget(view, group.name, true)));
   return [
     el("div", { class: "title", id: "failed" },
-      el("p", {}, jobs.count > 0 ? badge("bad", count(jobs.count, "failed job")) : none,
+      el("p", {}, total > 0 ? badge("bad", count(total, "failed job")) : none,
         topic && quiet(" Dead letters go to the topic ", topicLink(topic), ".")),
       actions),
     hidden && el("p", { class: "note" }, "This page leaves out the failed jobs in topics that you are not allowed to see."),
-    unwritten > 0 && el("p", { class: "note" }, `${count(unwritten, "further job")} wait for their dead letters to be written.`),
+    unwritten > 0 && el("p", { class: "note" }, `Zue cannot list or send back ${count(unwritten, "job")} until the dead letters are written.`),
     unlisted > 0 && el("p", { class: "note" },
       `The queue no longer knows the offsets of ${count(unlisted, "older job")}, so it cannot send them back.`),
     dropped.length > 0 && droppedTable(dropped),
@@ -99,22 +105,37 @@ async function openLetters(view, { name, dead_letter_topic: topic }, element, cu
     return null;
   }
   const filter = `headers["__dlq.errors.group"] == ${JSON.stringify(name)}`;
-  return new RecordBrowser(view, topic, element, { name: "dead-letters", filter, columns: () => letterColumns(view, current()) });
+  // A job that fails again gets another dead letter. The pages begin with the newest, so the latest letter of a job is seen first.
+  const latest = new Map();
+  const rows = (letters) => {
+    for (const letter of letters) {
+      const other = latest.get(jobKey(letter)) ?? letter;
+      const isLater = Date.parse(letter.timestamp) - Date.parse(other.timestamp) || letter.offset - other.offset;
+      if (isLater >= 0) latest.set(jobKey(letter), { timestamp: letter.timestamp, offset: letter.offset, id: recordId(letter) });
+    }
+    return letters;
+  };
+  return new RecordBrowser(view, topic, element, { name: "dead-letters", filter, rows, columns: () => letterColumns(view, current(), latest) });
 }
 
-function letterColumns(view, { group, failed }) {
+const header = (letter, name) => letter.headers?.findLast((h) => h.key === "__dlq.errors." + name)?.value ?? "";
+const jobOf = (letter) => ({ topic: header(letter, "topic"), partition: header(letter, "partition"), offset: header(letter, "offset") });
+
+/** @type {(letter: object) => string} */
+const jobKey = (letter) => JSON.stringify(jobOf(letter));
+
+function letterColumns(view, { group, failed }, latest) {
   const { search } = view.parameters;
-  const header = (letter, name) => letter.headers?.findLast((h) => h.key === "__dlq.errors." + name)?.value ?? "";
-  const jobOf = (letter) => ({ topic: header(letter, "topic"), partition: header(letter, "partition"), offset: header(letter, "offset") });
   const waiting = rangesOf(failed.jobs);
-  const listsAll = failed.unlisted === 0 && waiting.reduce((sum, r) => sum + r.last - r.first + 1, 0) === failed.jobs.count;
+  const listsAll = failed.unlisted === 0 && sizeOf(waiting) === failed.jobs.count;
   const visibleTopics = new Set(group.offsets.map((offset) => offset.topic));
   const state = (letter) => {
     const { topic, partition, offset } = jobOf(letter);
+    if (latest.get(jobKey(letter)).id !== recordId(letter)) return badge("idle", "Sent back", "The job has a later dead letter");
     const contains = (r) => r.topic === topic && String(r.partition) === partition && r.first <= offset && offset <= r.last;
     if (waiting.some(contains)) return badge("bad", "Failed");
     if (!listsAll || !visibleTopics.has(topic)) return badge("idle", "Unknown", "The queue's list of failed jobs does not cover this job");
-    return badge("idle", "Cleared", "The queue no longer lists this job as failed, usually because it was sent back");
+    return badge("idle", "Cleared", "The queue no longer lists this job as failed, because it was sent back or forgotten");
   };
   const job = (letter) => {
     const { topic, partition, offset } = jobOf(letter);
@@ -138,15 +159,16 @@ function openRedrive(view, name, jobs) {
   openConfirmation({ title: "Send failed jobs back", consequence, action: "Send back", harmless: true }, async () => {
     const { jobs: sent, removed } = await change("POST", "queues/-/redrive" + query({ name }), {});
     notify(`Sent back ${count(sent.count, "job")}.`,
-      removed?.count > 0 && ` The records of ${count(removed.count, "job")} no longer exist, so these jobs remain failed.`);
+      removed?.count > 0 && ` The records of ${count(removed.count, "job")} no longer exist, so these jobs remain failed until you forget them.`);
     view.refresh();
   });
 }
 
-function openForget(view, name) {
-  const consequence = "The dropped jobs can then no longer be sent back. Jobs with a dead letter are not affected.";
-  openConfirmation({ title: "Forget dropped jobs", consequence, action: "Forget" }, async () => {
-    const { jobs } = await change("POST", "queues/-/forget" + query({ name }), {});
+function openForget(view, name, all) {
+  const consequence = all ? "No failed job of the queue can then be sent back. The dead letters stay in their topic."
+    : "The dropped jobs can then no longer be sent back. Jobs with a dead letter are not affected.";
+  openConfirmation({ title: all ? "Forget all failed jobs" : "Forget dropped jobs", consequence, action: "Forget" }, async () => {
+    const { jobs } = await change("POST", "queues/-/forget" + query({ name }), { dead_lettered: all });
     notify(`Forgot ${count(jobs.count, "job")}.`);
     view.refresh();
   });

@@ -47,8 +47,9 @@ export function openForm(id, submit) {
     } catch (error) {
       patch(problem, explain(error));
       if (!dialog.open) notify(el("span", { class: "bad" }, problem.textContent)); // the user has not waited for the response
+    } finally {
+      form.ariaBusy = null;
     }
-    form.ariaBusy = null;
   };
   return form;
 }
@@ -120,3 +121,11 @@ export function showPreview(form, describe) {
 }
 
 export const optionalNumber = (input) => (input.value === "" ? undefined : input.valueAsNumber);
+
+/**
+ * chosenTime returns the time in a field as RFC 3339. A browser accepts years that it cannot convert, such as 20271. These stay as they
+ * were typed, so that the server refuses them with a reason.
+ * @param {HTMLInputElement} input
+ * @returns {string}
+ */
+export const chosenTime = (input) => new Date(input.value).toJSON() ?? input.value;

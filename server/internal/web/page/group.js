@@ -4,10 +4,10 @@ import { change, query } from "./api.js";
 import { Chart } from "./chart.js";
 import { deadLettersTab } from "./dead-letters.js";
 import { $, button, el, facts, heading, link, patch, quiet, tabs } from "./dom.js";
-import { openConfirmation, openForm, showChoice } from "./form.js";
+import { chosenTime, openConfirmation, openForm, showChoice } from "./form.js";
 import { compact, count, exact, number, ranges } from "./format.js";
 import { serverNow } from "./health.js";
-import { lagState, lagTime, lagTrend } from "./lag.js";
+import { groupStatus, lagRecords, lagTime, lagTrend } from "./lag.js";
 import { settingsList } from "./settings.js";
 import { List, numeric, table } from "./table.js";
 import { topicLink } from "./topics.js";
@@ -17,6 +17,9 @@ const maxPreviewRows = 100;
 
 const partitionKey = ({ topic, partition }) => `${topic}/${partition}`;
 
+/** @type {(n?: number) => string | HTMLElement} */
+const exactIfKnown = (n) => (n >= 0 ? exact(n) : quiet("unknown"));
+
 const offsetList = {
   noun: "offset",
   key: partitionKey,
@@ -25,22 +28,30 @@ const offsetList = {
     numeric("Partition", "partition", String),
     { title: "Offset", field: "offset", numeric: true, cell: unreadRecords },
     numeric("End offset", "end_offset"),
-    numeric("Lag", "lag"),
+    numeric("Lag", "lag", exactIfKnown),
     { title: "Behind by", field: "seconds", numeric: true, cell: lagTime },
   ],
 };
 
-// A share group has these columns after the others.
-const queueColumns = [
-  numeric("Locked", "locked"),
-  numeric("Delayed", "delayed"),
-  numeric("Dropped", "dropped"),
-  numeric("Unwritten dead letters", "unwritten_dead_letters"),
+/** @type {(offset: {lost?: number, blocked?: number, blocked_by?: string}) => Array} */
+const trouble = ({ lost, blocked, blocked_by: id }) => [
+  lost > 0 && el("div", { class: "bad" }, `${count(lost, "record")} lost`),
+  blocked > 0 && el("div", {}, `${count(blocked, "record")} behind `,
+    id ? ["the transaction ", link(address(["transactions"], { search: id }), id)] : link("#/transactions", "an open transaction")),
 ];
 
-const offsetRow = (offset) => ({ ...offset, ...offset.queue, seconds: offset.lag_time?.seconds ?? -1 });
+// A share group has these columns after the others.
+const queueColumns = [
+  numeric("Locked", "locked", exactIfKnown),
+  numeric("Delayed", "delayed", exactIfKnown),
+  numeric("Dropped", "dropped", exactIfKnown),
+  numeric("Unwritten dead letters", "unwritten_dead_letters", exactIfKnown),
+];
+
+const offsetRow = (offset) => ({ offset: -1, lag: -1, ...offset, ...offset.queue, seconds: offset.lag_time?.seconds ?? -1 });
 
 function unreadRecords({ topic, partition, offset }) {
+  if (offset < 0) return link(address(["topics", topic], { partition, from: "oldest" }), "no commits yet");
   return link(address(["topics", topic], { partition, from: "offset", offset }), exact(offset));
 }
 
@@ -65,9 +76,12 @@ export function groupView(view, name, tabName) {
   const show = (group) => {
     const { reset, delete: mayDelete } = group.permissions;
     patch(actions,
+      reset && group.lost > 0 && button("Accept the loss", () => openAcceptLoss(view, group), "change"),
       reset && button("Reset offsets", () => openReset(view, group)),
       mayDelete && button("Delete", () => openDelete(group), "change"));
     patch(summary, groupFacts(group),
+      el("div", { id: "problems" }, group.problems?.map((problem) => el("p", { class: "problem" }, problem))),
+      group.truncated && el("p", { class: "note" }, "The group is so large that the lists below leave out some partitions or members."),
       group.hidden_offsets > 0 &&
         el("p", {}, `The lag leaves out ${count(group.hidden_offsets, "offset")} in topics that you are not allowed to see.`));
     patch(navigation, tabs(tabLinks(group), address(view.names)));
@@ -85,8 +99,8 @@ function groupFacts(group) {
   const locked = group.offsets.reduce((total, offset) => total + (offset.queue?.locked ?? 0), 0);
   const trend = group.lag_trend;
   return facts({
-    Status: lagState({ ...group, members: group.members.length }),
-    Lag: exact(group.lag),
+    Status: groupStatus(group),
+    Lag: lagRecords(group),
     "Behind by": lagTime(group),
     Trend: lagTrend(group),
     ...(trend && {
@@ -115,9 +129,10 @@ function openTab(view, name, tabName) {
   if (tabName === "dead-letters") return deadLettersTab(view, name);
   if (tabName === "settings") return settingsTab(view, name);
   const list = new List(view, tabName === "members" ? memberList : offsetList);
-  const showOffsets = ({ type, offsets }) => {
-    list.columns = offsetList.columns.concat(type === "share" ? queueColumns : []);
-    list.showAll(offsets.map(offsetRow));
+  const showOffsets = ({ type, offsets, uncommitted = [], lost, blocked }) => {
+    list.columns = offsetList.columns.concat(type === "share" ? queueColumns : [], lost || blocked ? { title: "Notes", cell: trouble } : []);
+    const inOrder = [...offsets, ...uncommitted].sort((a, b) => a.partition - b.partition); // the list's own sort is stable
+    list.showAll(inOrder.map(offsetRow));
   };
   return { element: list.element, withChart: true, show: tabName === "members" ? (group) => list.showAll(group.members) : showOffsets };
 }
@@ -156,10 +171,24 @@ function openDelete({ name, type, members }) {
   });
 }
 
+/**
+ * openAcceptLoss moves the offsets that are before the start of their partitions to that start, as a shift by 0 does.
+ * @param {import("./view.js").View} view
+ * @param {{name: string, lost: number}} group
+ */
+function openAcceptLoss(view, { name, lost }) {
+  const consequence = `Zue stops reporting the ${count(lost, "record")} that the group has lost, and the group continues with the oldest ` +
+    "records that are left. Stop its consumers first.";
+  openConfirmation({ title: "Accept the loss", consequence, action: "Accept" }, async () => {
+    await change("POST", "groups/-/reset" + query({ name }), { shift: 0 });
+    view.refresh();
+  });
+}
+
 function resetRequest({ topic, to, offset, time }) {
   const request = { to: to.value, topic: topic.value || undefined };
   if (to.value === "offset") request.to = offset.value;
-  if (to.value === "time") request.to = new Date(time.value).toISOString();
+  if (to.value === "time") request.to = chosenTime(time);
   return request;
 }
 
@@ -169,14 +198,15 @@ function openReset(view, group) {
   const form = openForm("reset-form", async (fields, pressed) => {
     const dryRun = pressed !== "apply";
     const editsBefore = edits;
-    const { offsets } = await change("POST", "groups/-/reset" + query({ name: group.name }), { ...resetRequest(fields), dry_run: dryRun });
+    const result = await change("POST", "groups/-/reset" + query({ name: group.name }), { ...resetRequest(fields), dry_run: dryRun });
+    const { offsets } = result;
     if (!dryRun) {
       notify(`Reset ${count(offsets.length, "offset")}.`);
       view.refresh();
       return "close";
     }
     if (edits === editsBefore) {
-      patch($("#preview", form), resetPreview(group, offsets));
+      patch($("#preview", form), resetPreview(group, result));
       fields.apply.disabled = offsets.length === 0;
     }
     return "stay";
@@ -188,23 +218,24 @@ function openReset(view, group) {
     form.elements.apply.disabled = true;
   };
   showChoice(form.elements.to);
-  const topics = new Set(group.offsets.map((o) => o.topic));
+  const topics = new Set(group.offsets.concat(group.uncommitted ?? []).map((o) => o.topic));
   patch($("datalist", form), [...topics].map((topic) => el("option", {}, topic)));
 }
 
-function resetPreview(group, offsets) {
-  const moves = offsets.map(({ from, to }) => (from === null ? 0 : to - from));
-  const sum = (numbers) => numbers.reduce((a, b) => a + Math.abs(b), 0);
-  const repeated = count(sum(moves.filter((n) => n < 0)), "record");
-  const skipped = count(sum(moves.filter((n) => n > 0)), "record");
+function resetPreview(group, { offsets, effect, has_members }) {
+  const cleared = effect?.cleared_failed_jobs;
   const columns = [
     { title: "Partition", cell: partitionKey },
     numeric("From", "from", (from) => (from === null ? "none" : exact(from))),
     numeric("To", "to"),
   ];
   return [
-    el("p", {}, `In ${count(offsets.length, "partition")}, the group will read ${repeated} again and skip ${skipped}.`),
-    group.members.length > 0 && el("p", { class: "bad" }, "The group has members. Stop them before the reset."),
+    effect && el("p", {},
+      `In ${count(offsets.length, "partition")}, the group will read ${count(effect.repeated, "record")} again and skip `,
+      `${count(effect.skipped, "record")}. It will then have ${count(effect.lag, "record")} to read there.`,
+      cleared > 0 && ` ${count(cleared, "job")} ${cleared === 1 ? "leaves" : "leave"} the list of failed jobs, and will run again.`),
+    has_members && el("p", { class: "bad" }, "The group has members. Stop them before the reset."),
+    group.offsets.some((o) => o.queue?.locked) && el("p", { class: "bad" }, "Workers hold locks on jobs. Stop them before the reset."),
     el("div", { class: "scroll", tabindex: 0 }, table(columns, offsets.slice(0, maxPreviewRows))),
     offsets.length > maxPreviewRows && el("p", {}, quiet(`The table has the first ${maxPreviewRows} partitions.`)),
   ];

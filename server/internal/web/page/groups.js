@@ -1,25 +1,18 @@
 // The list of groups.
 
 import { code, commas, el, emptyState, heading, link } from "./dom.js";
-import { count } from "./format.js";
-import { lagState, lagTime, lagTrend } from "./lag.js";
+import { groupStatus, lagRecords, lagTime, lagTrend } from "./lag.js";
 import { List, numeric } from "./table.js";
 import { topicLink } from "./topics.js";
 import { address } from "./view.js";
 
 export const groupLink = (name) => link(address(["groups", name]), name);
 
-// groupStatus returns the state of a group in a list, and for a queue with failed jobs, a link to them.
-export function groupStatus(group) {
-  const href = address(["groups", group.name, "dead-letters"]);
-  return [lagState(group), group.failed_jobs > 0 && [" ", el("a", { href, class: "badge bad" }, count(group.failed_jobs, "failed job"))]];
-}
-
 const columns = [
   { title: "Group", field: "name", cell: (g) => groupLink(g.name) },
-  { title: "Status", cell: groupStatus },
-  numeric("Lag", "lag"),
-  { title: "Behind by", numeric: true, cell: lagTime },
+  { title: "Status", field: "status", descending: true, cell: groupStatus },
+  { ...numeric("Lag", "lag"), cell: lagRecords },
+  { title: "Behind by", field: "lag_time", numeric: true, cell: lagTime },
   { title: "Trend", numeric: true, cell: lagTrend },
   numeric("Members", "members"),
   { title: "Topics", cell: (g) => commas(g.topics.map(topicLink)) },
@@ -31,7 +24,7 @@ export function groupsView(view) {
   return [heading("Groups", { about: "Consumer groups, and the share groups that work as queues." }), el("section", {}, groupList(view))];
 }
 
-// groupList lists all groups, or the groups with offsets in a topic.
+// groupList lists all groups, or the groups that read a topic.
 export function groupList(view, topic) {
   const empty = emptyState("A group appears when its first consumer starts", "To try one, run ",
     code(`zue-client consume ${topic ?? "default"} --group my-group`), ", or start a Kafka consumer with a group.id.");

@@ -1,32 +1,37 @@
 // The first page: what needs attention, totals, charts, and the busiest topics, users and groups.
 
+import { get } from "./api.js";
 import { binarySteps, Chart, sampleInterval } from "./chart.js";
 import { clientRates, isBrowser } from "./clients.js";
 import { badge, bar, card, code, el, facts, heading, link, patch, quiet } from "./dom.js";
 import { bytes, bytesPerSecond, compact, count, exact, latency, number } from "./format.js";
-import { groupLink, groupStatus } from "./groups.js";
+import { groupLink } from "./groups.js";
 import { bestStatus, fromHealth, health, mayMonitor, onHealth, rate, ratesAreCurrent, serverNow } from "./health.js";
-import { lagTime, lagTrend } from "./lag.js";
+import { groupStatus, lagRecords, lagTime, lagTrend } from "./lag.js";
 import { welcome } from "./snippets.js";
 import { table } from "./table.js";
 import { topicLink } from "./topics.js";
 
 const topRows = 6;
-// The API sorts groups by their lag in records, so the overview ranks this many of them by their lag in time.
-const rankedGroups = 50;
+// Like zue-client doctor, the overview reports the problems of this many groups.
+const checkedGroups = 50;
 
 export function overviewView(view) {
   const guide = welcome(view);
   const summary = el("div");
-  let topicCount;
+  let topicCount, groupProblems;
   const showSummary = () => {
     if (!health.cluster) return;
-    patch(summary, mayMonitor() && [attention(health.cluster), totals(health.cluster, topicCount)]);
+    patch(summary, mayMonitor() && [attention(health.cluster, groupProblems), totals(health.cluster, topicCount)]);
     summary.classList.toggle("stale", health.failure !== "");
   };
   const showTopics = (list) => {
     guide.update(list);
     topicCount = list.count;
+    showSummary();
+  };
+  const showGroups = (groups) => {
+    groupProblems = groups?.flatMap((g) => g.problems ?? []).map((problem) => ({ problem }));
     showSummary();
   };
   onHealth(view, showSummary);
@@ -35,16 +40,17 @@ export function overviewView(view) {
     summary,
     guide.element,
     charts(view),
-    laggingGroups(view),
+    laggingGroups(view, showGroups),
     el("div", { class: "columns" }, busiestTopics(view, showTopics), busiestUsers(view)),
     fromHealth(view, () => !mayMonitor() && el("p", { class: "quiet" }, "To see warnings, totals and charts, you need the role zue-monitor.")),
   ];
 }
 
-// attention shows the findings of zue-client doctor.
-function attention({ problems, nodes }) {
+// attention shows the findings of zue-client doctor. groupProblems is undefined while the list of groups is unknown.
+function attention({ problems: ofCluster, nodes }, groupProblems) {
+  const problems = ofCluster.concat(groupProblems ?? []);
   if (problems.length > 0) return card("warnings", "Needs attention", null, el("ul", { class: "findings" }, problems.map(finding)));
-  if (health.failure) return false;
+  if (health.failure || !groupProblems) return false;
   return el("p", { id: "healthy" }, badge("good", "The cluster is healthy"),
     " All checks of ", code("zue-client doctor"), ` pass on ${count(nodes.length, "node")}.`);
 }
@@ -138,29 +144,35 @@ const nothing = (text) => el("p", { class: "quiet" }, text);
 // barColumn returns a column that compares the value of each row with the largest one.
 function barColumn(rows, value) {
   const largest = Math.max(...rows.map(value));
-  return { title: "", purpose: "Compared to the first row", cell: (row) => bar(value(row) / largest) };
+  return { title: "", purpose: "Compared to the largest value", cell: (row) => bar(value(row) / largest) };
 }
 
-function laggingGroups(view) {
+// laggingGroups also passes the worst groups to onGroups, or undefined if a request for them fails.
+function laggingGroups(view, onGroups) {
   const content = el("div");
   const all = link("#/groups", "All groups");
   const seconds = (group) => group.lag_time?.seconds ?? 0;
-  const show = ({ groups: largest, count: total }) => {
-    const groups = largest.sort((a, b) => seconds(b) - seconds(a)).slice(0, topRows);
+  const read = (...request) => get(...request).catch((error) => {
+    if (!view.signal.aborted) onGroups(undefined);
+    throw error;
+  });
+  const show = ({ groups: worst, count: total }) => {
+    onGroups(worst);
+    const groups = worst.slice(0, topRows);
     patch(all, total > 1 ? `All ${exact(total)} groups` : "All groups");
     const columns = [
       { title: "Group", cell: (g) => groupLink(g.name) },
       { title: "Status", cell: groupStatus },
       barColumn(groups, seconds),
       { title: "Behind by", numeric: true, cell: lagTime },
-      { title: "Lag", numeric: true, cell: (g) => number(g.lag) },
+      { title: "Lag", numeric: true, cell: (g) => lagRecords(g, number) },
       { title: "Trend", numeric: true, cell: lagTrend },
       { title: "Members", numeric: true, cell: (g) => g.members },
     ];
-    patch(content, groups.length > 0 ? table(columns, groups, { key: (g) => g.name }) : nothing("No group has consumed records yet."));
+    patch(content, groups.length > 0 ? table(columns, groups, { key: (g) => g.name }) : nothing("There is no group that you may see."));
   };
-  const source = { resource: "groups", parameters: () => ({ sort: "lag", descending: true, limit: rankedGroups }), show };
-  return card("lagging", "Groups furthest behind", all, view.poll(source, content));
+  const source = { resource: "groups", parameters: () => ({ sort: "status", descending: true, limit: checkedGroups }), read, show };
+  return card("lagging", "Groups, the worst first", all, view.poll(source, content));
 }
 
 // busiestTopics also passes each list to onList.
@@ -189,7 +201,7 @@ function busiestUsers(view) {
     if (element.hidden) return;
     if (!element.firstChild) {
       const show = ({ clients }) => {
-        const rates = clients.filter((client) => !isBrowser(client)).map((client) => [clientName(client), client.in, client.out]);
+        const rates = clients.filter((c) => c.hasCurrentRates && !isBrowser(c)).map((client) => [clientName(client), client.in, client.out]);
         patch(content, trafficTable(["Client", "In", "Out"], rates));
       };
       const body = user ? content : view.poll({ resource: "cluster/clients", read: clientRates(), show }, content);

@@ -10,7 +10,7 @@
 import { openColumns, recordColumns } from "./columns.js";
 import { $, el, link, pageLink, patch, template } from "./dom.js";
 import { blockedPartitions, openDownload } from "./download.js";
-import { openNote, showChoice } from "./form.js";
+import { chosenTime, openNote, showChoice } from "./form.js";
 import { count, exact, localTime } from "./format.js";
 import { Reader } from "./reader.js";
 import { recordId, watchRecord } from "./record.js";
@@ -198,7 +198,7 @@ export class RecordBrowser {
     const { from, offset, time } = this.fields;
     const parameters = { ...this.#typed(), from: from.value };
     if (from.value === "offset") parameters.offset = offset.value;
-    if (from.value === "time") parameters.time = new Date(time.value).toISOString();
+    if (from.value === "time") parameters.time = chosenTime(time);
     if (from.value === "" && this.#live) parameters.live = "on";
     this.#selection = null; // the same address reads again
     go(address(this.view.names, parameters));

@@ -1,7 +1,8 @@
 // Tables, and lists that can be searched, sorted and paged.
 //
 // A column has a title, and a function cell that returns its content for a row. It can be numeric. If it has a field, a list can be
-// sorted by it. A column without a title can have a purpose for screen readers.
+// sorted by it, at first in descending order if the column is numeric or descending. A column without a title can have a purpose
+// for screen readers.
 
 import { el, pageLink, patch } from "./dom.js";
 import { count, exact } from "./format.js";
@@ -86,7 +87,7 @@ export class List {
     const { sort, descending } = this.query();
     const sorted = column.field === sort;
     if (sorted) heading.ariaSort = descending ? "descending" : "ascending";
-    const nextDescending = sorted ? !descending : column.numeric;
+    const nextDescending = sorted ? !descending : column.numeric || column.descending;
     const href = this.view.link({ sort: column.field, descending: nextDescending || null, page: null });
     heading.replaceChildren(el("a", { href }, column.title));
     return heading;
