@@ -540,13 +540,14 @@ func TestAPIGroups(t *testing.T) {
 	offsets.AddOffset("t", 0, 1, -1)
 	require.NoError(t, kadm.NewClient(kafkaClient(t, c.nodes[0].addr)).CommitAllOffsets(t.Context(), name, offsets))
 	require.Regexp(t, `^{"count":1,"groups":\[{"name":"a/b c","type":"classic","state":"Empty","members":0,"lag":2,`+
-		`"topics":\["t"\],"lag_time":{"seconds":[\d.]+}}\]}\s*$`,
+		`"topics":\["t"\],"lag_time":{"seconds":[\d.]+},"status":"stopped","uncommitted_partitions":1}\]}\s*$`,
 		a.want(http.StatusOK, "GET /v1/groups?topic=t&search=B", ""))
 	require.JSONEq(t, `{"count":0,"groups":[]}`, a.want(http.StatusOK, "GET /v1/groups?topic=default", ""))
-	for to, want := range map[string][2]int{
-		"start": {0, 0}, "end": {3, 1}, "1": {1, 1}, "1970-01-01T00:00:02Z": {1, 1},
+	for to, want := range map[string][5]int{ // both offsets, and the lag, the repeated and the skipped records
+		"start": {0, 0, 4, 1, 0}, "end": {3, 1, 0, 0, 3}, "1": {1, 1, 2, 0, 1}, "1970-01-01T00:00:02Z": {1, 1, 2, 0, 1},
 	} {
-		require.JSONEq(t, fmt.Sprintf(`{"offsets":[{"topic":"t","partition":0,"from":1,"to":%d},{"topic":"t","partition":1,"from":null,"to":%d}]}`, want[0], want[1]),
+		require.JSONEq(t, fmt.Sprintf(`{"offsets":[{"topic":"t","partition":0,"from":1,"to":%d},{"topic":"t","partition":1,"from":null,"to":%d}],
+			"effect":{"lag":%d,"repeated":%d,"skipped":%d,"cleared_failed_jobs":0}}`, want[0], want[1], want[2], want[3], want[4]),
 			a.want(http.StatusOK, "POST "+path+"/reset", `{"dry_run":true,"to":"`+to+`"}`))
 	}
 	require.Contains(t, a.want(http.StatusConflict, "POST "+path+"/reset", `{"to":"2"}`), "offset 2 of t/1")

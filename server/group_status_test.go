@@ -108,6 +108,33 @@ func TestUncommittedReaderIsNotBlocked(t *testing.T) {
 		a.requireStatus("stopped")
 		require.NoError(t, commitOffset(t, conn, "g", 3))
 		a.requireStatus("up_to_date")
+		require.Contains(t, a.want(http.StatusOK, "POST /v1/groups/g/reset", `{"shift":0}`), `"from":3,"to":3`)
+		require.NoError(t, commitOffset(t, conn, "g", 4))
+		a.requireStatus("unknown", "past the end of 1 partition")
+	})
+}
+
+func TestNewConsumerBehindOpenTransaction(t *testing.T) {
+	inAPIBubble(t, MemberOptions{}, func(t *testing.T, a *apiBubble) {
+		a.openTransaction("forgotten")
+		a.putAged("default", 0, make([]int, 1000)...)
+		a.kafka(kgo.ConsumerGroup("g"), kgo.ConsumeTopics("default"), kgo.FetchIsolationLevel(kgo.ReadCommitted()))
+		time.Sleep(30 * time.Second)
+		a.requireStatus("blocked", "1001 records", "forgotten")
+		a.see("/v1/groups/g", `"end_offset":1001,"blocked":1001,"blocked_by":"forgotten"`)
+		a.see("/v1/cluster", "open transactions block 1 group")
+	})
+}
+
+func TestStalledGroupIsAProblem(t *testing.T) {
+	inAPIBubble(t, MemberOptions{}, func(t *testing.T, a *apiBubble) {
+		a.resetGroup("g", "default", "earliest")
+		a.kafka(kgo.ConsumerGroup("g"), kgo.ConsumeTopics("default"), kgo.DisableAutoCommit())
+		time.Sleep(2 * time.Minute)
+		a.putAged("default", 0, 3600)
+		a.requireStatus("behind") // the record is old, but has only just arrived
+		time.Sleep(2 * time.Minute)
+		a.requireStatus("stalled", "makes no progress")
 	})
 }
 
@@ -130,6 +157,8 @@ func TestPartitionsWithoutCommits(t *testing.T) {
 					`{"topic":"t","partition":2,"start_offset":0,"end_offset":0}]`
 				a.see("/v1/groups/g", rows, `"uncommitted_partitions":1`)
 				member.Close() // as if it had crashed on the first record of partition 1
+				a.requireStatus("no_commits")
+				a.want(http.StatusOK, "POST /v1/topics/t/trim", `{"partition":1,"before":2}`)
 				a.requireStatus("no_commits")
 				a.want(http.StatusOK, "POST /v1/groups/g/reset", `{"topic":"t","partitions":[1],"to":"latest"}`)
 				a.requireStatus("up_to_date") // partition 2 is empty

@@ -24,6 +24,7 @@ func TestQuotaReportsWhatItEnforces(t *testing.T) {
 	require.Contains(t, root.want(http.StatusOK, "GET /v1/quotas", ""), `"used":1760`) // 48 + 128 for each batch
 	require.Contains(t, root.want(http.StatusOK, "GET /metrics", ""), `used{prefix="a",quota="stored_bytes"} 1760`)
 	require.Contains(t, root.want(http.StatusInsufficientStorage, "POST /v1/topics/a/records", tinyRecord), "store 1.7 KiB")
+	require.Contains(t, root.want(http.StatusOK, "GET /v1/cluster", ""), "have reached the quota of a prefix")
 
 	// A trim of many tiny records leaves the large one.
 	b := p.create("b", 1)[0]

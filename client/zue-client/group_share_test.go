@@ -22,7 +22,7 @@ func TestShareGroupCommands(t *testing.T) {
 	require.Equal(t, exitUsage, run("", "group reset g default --to 1 --share").code)
 	require.Contains(t, run("", "group reset audit --to 1 --create --share").stderr, "is not a share group")
 	require.Contains(t, run("", "group reset g default --to 1 --create --share --json").stdout, `"from":null,"to":1`)
-	require.Equal(t, ok("group  type     state  members  lag\naudit  classic  Empty  0        1\ng      share    Empty  0        2\n"), run("", "group list"))
+	require.Equal(t, ok("group  type     state  members  lag  status\naudit  classic  Empty  0        1    keeping_up\ng      share    Empty  0        2    keeping_up\n"), run("", "group list"))
 	require.Equal(t, exitOK,
 		run("", "group alter g share.record.lock.duration.ms=1h share.auto.offset.reset=by_duration:PT2H").code)
 
@@ -33,6 +33,8 @@ func TestShareGroupCommands(t *testing.T) {
 
 topic    partition  offset  lag  locked  delayed  dropped  unwritten dead letters  oldest record
 default  0          1       2    1       0        0        0                       \d\w+
+
+status: keeping_up
 
 settings: share.auto.offset.reset=by_duration:PT2H share.record.lock.duration.ms=1h
 $`, run("", "group describe g").stdout)
@@ -78,6 +80,8 @@ default  0          0       1    1       0        0        0                    
 
 member            subscription
 worker/127.0.0.1  default
+
+status: keeping_up
 $`, got.stdout)
 	require.Empty(t, got.stderr)
 	require.Contains(t, run("", "group reset g --to 0 --dry-run").stderr, "has members")

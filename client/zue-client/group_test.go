@@ -62,14 +62,16 @@ func TestGroupCommands(t *testing.T) {
 	t.Parallel()
 	port, _ := startServer(t, "a", "b", "c")
 	run := runOn(t, port)
-	require.Equal(t, ok("group  type  state  members  lag\n"), run("", "group list"))
+	require.Equal(t, ok("group  type  state  members  lag  status\n"), run("", "group list"))
 	commitOffset(t, port, "billing", 1)
-	require.Equal(t, ok("group    type     state  members  lag\nbilling  classic  Empty  0        2\n"),
+	require.Equal(t, ok("group    type     state  members  lag  status\nbilling  classic  Empty  0        2    keeping_up\n"),
 		run("", "group ls"))
 	require.Equal(t, ok(`billing has 0 members, and is in the state Empty
 
 topic    partition  committed  end  lag  member
 default  0          1          3    2    -
+
+status: keeping_up
 `), run("", "group describe billing"))
 	require.Contains(t, run("", "group delete billing --topic other").stderr,
 		`group "billing" has no offsets in topic "other"`)
@@ -91,12 +93,12 @@ func TestGroupWithConsumerProtocol(t *testing.T) {
 	commitOffset(t, port, "audit", 3)
 	commitOffset(t, port, "billing", 1)
 	member := joinGroup(t, port, "billing", kgo.ServerSideBalancer())
-	require.Equal(t, ok(`group    type      state   members  lag
-audit    classic   Empty   0        0
-billing  consumer  Stable  1        2
+	require.Equal(t, ok(`group    type      state   members  lag  status
+audit    classic   Empty   0        0    up_to_date
+billing  consumer  Stable  1        2    keeping_up
 `), run("", "group list"))
 	require.Contains(t, run("", "group list --json").stdout,
-		`{"group":"billing","type":"consumer","state":"Stable","members":1,"lag":2}`)
+		`{"group":"billing","status":"keeping_up","type":"consumer","state":"Stable","members":1,"lag":2}`)
 	require.Equal(t, ok(`billing has 1 member, and is in the state Stable
 
 topic    partition  committed  end  lag  member
@@ -105,6 +107,8 @@ default  0          1          3    2    worker/127.0.0.1
 consumer protocol, assignor uniform
 member            partitions  to give up  to get  subscription
 worker/127.0.0.1  1           0           0       default
+
+status: keeping_up
 `), run("", "group describe billing"))
 	require.Contains(t, run("", "group describe billing --json").stdout,
 		`"client_id":"worker","host":"127.0.0.1","assignment":[{"topic":"default","partitions":[0]}]`)
@@ -356,7 +360,7 @@ func TestGroupsWithFewPermissions(t *testing.T) {
 	require.Equal(t, exitOK, run("", "group reset hidden default --to earliest --create --user root").code)
 	joinGroup(t, port, "hidden", kgo.ServerSideBalancer(),
 		kgo.SASL(scram.Auth{User: "root", Pass: password}.AsSha256Mechanism()))
-	require.Regexp(t, `\ng +classic +Empty +0 +0\nhidden +consumer +Stable +1 +\?\n`,
+	require.Regexp(t, `\ng +classic +Empty +0 +0 +up_to_date\nhidden +consumer +Stable +1 +\? +unknown\n`,
 		run("", "group list --user ann").stdout)
 	got = run("", "group describe hidden --user ann")
 	require.Contains(t, got.stderr, "uses a topic that the user may not describe")

@@ -223,18 +223,20 @@ func TestGroupLagWithOpenTransaction(t *testing.T) {
 	require.Contains(t, s.run("group reset", "billing", "default", "--to", "2", "--create").stderr, "and its end, 1")
 	commitOffset(t, s.port, "billing", 2) // as a reader of uncommitted records may
 	require.Contains(t, s.run("group describe", "billing", "--json").stdout,
-		`"offset":2,"end_offset":1,"lag":0,"lag_time":{"seconds":0}}`)
+		`"offset":2,"end_offset":3,"lag":1,`)
 	for _, c := range []struct{ to, want string }{
-		{"earliest", `"offset":0,"end_offset":1,"lag":1,`},
-		{"2100-01-01", `"offset":1,"end_offset":1,"lag":0,`},
-		{"latest", `"offset":1,"end_offset":1,"lag":0,`},
+		{"earliest", `"offset":0,"end_offset":3,"lag":3,`},
+		{"2100-01-01", `"offset":1,"end_offset":3,"lag":2,`},
+		{"latest", `"offset":1,"end_offset":3,"lag":2,`},
 	} {
 		require.Equal(t, exitOK, s.run("group reset", "billing", "default", "--to", c.to).code)
 		require.Contains(t, s.run("group describe", "billing", "--json").stdout, c.want)
 	}
-	require.Contains(t, s.run("group list", "--json").stdout, `"lag":0}`)
+	require.Contains(t, s.run("group list", "--json").stdout, `"lag":2}`)
+	require.Contains(t, s.run("group describe", "billing", "--json").stdout, `"blocked":2,"blocked_by":"open"`)
 	require.NoError(t, end(kgo.TryCommit))
 	require.Contains(t, s.run("group list", "--json").stdout, `"lag":2}`)
+	require.NotContains(t, s.run("group describe", "billing", "--json").stdout, "blocked")
 }
 
 // With --follow, an open transaction holds back the later records of all partitions that are read. Without --follow, it

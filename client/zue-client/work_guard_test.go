@@ -56,7 +56,7 @@ func TestWorkUntilEmptyDoesNotWaitForJobsThatKeepFailing(t *testing.T) {
 	got := drain(t, port, "--give-up-after 1ms", "cat")
 	require.Equal(t, exitFailed, got.code)
 	require.Contains(t, got.stderr, "1 job keeps failing")
-	require.Contains(t, runOn(t, port)("", "doctor").stdout, `share group "g" has 1 job that keeps failing`)
+	require.Contains(t, runOn(t, port)("", "doctor").stdout, `group "g" has 1 job that keeps failing`)
 }
 
 func TestWorkStopsIfTheCommandAlwaysFails(t *testing.T) {

@@ -27,9 +27,9 @@ type GroupHealth struct {
 	Status   GroupStatus `json:"status,omitempty" enum:"up_to_date,keeping_up,working,catching_up,unknown,waiting_to_retry,behind,falling_behind,no_commits,failed_jobs,stopped,stalled,blocked,lost_records" doc:"The worst status that applies."`
 	Problems []string    `json:"problems,omitempty" doc:"What zue-client doctor reports about the group."`
 
-	Blocked               uint64 `json:"blocked,omitempty" doc:"The part of the lag that open transactions hold back."`
+	Blocked               uint64 `json:"blocked,omitempty" doc:"The records that open transactions hold back from the group."`
 	Lost                  uint64 `json:"lost,omitempty" doc:"The records that were removed before a consumer group read them."`
-	UncommittedPartitions int    `json:"uncommitted_partitions,omitempty" doc:"The partitions of the group's topics that have records, but no offset of the group. The lag leaves them out."`
+	UncommittedPartitions int    `json:"uncommitted_partitions,omitempty" doc:"The partitions of the group's topics that have had records, but no offset of the group. The lag leaves them out."`
 	FailingJobs           int    `json:"failing_jobs,omitempty" doc:"The jobs that have failed at least 5 times, and that a share group retries without a limit."`
 	UnwrittenDeadLetters  int    `json:"unwritten_dead_letters,omitempty" doc:"The failed jobs that wait for their dead letters."`
 }

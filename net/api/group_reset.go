@@ -5,6 +5,7 @@ package api
 //
 // An explicit offset outside the partition's range is rejected, so that a typo cannot skip a backlog. An offset that
 // the server computes, for example from a shift, is clamped between the log start offset and the last stable offset.
+// A shift by 0 keeps an offset between the last stable offset and the end.
 var ResetGroup = Op[Reset, ResetResult]{
 	Name: "group.reset", HTTP: "POST /v1/groups/{group}/reset", OnLeader: true,
 	Summary: "Reset the offsets of a group that has no members",

@@ -160,6 +160,8 @@ type UncommittedPartition struct {
 	Partition   int32  `json:"partition"`
 	StartOffset uint64 `json:"start_offset"`
 	EndOffset   uint64 `json:"end_offset"`
+	Blocked     uint64 `json:"blocked,omitempty" doc:"The records from the first one of an open transaction on."`
+	BlockedBy   string `json:"blocked_by,omitempty" doc:"The transactional id of that transaction, if the user may describe it."`
 }
 
 // QueueState counts a share group's unfinished and failed records in one partition.

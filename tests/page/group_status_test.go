@@ -61,7 +61,7 @@ func TestBlockedGroup(t *testing.T) {
 
 	b := c.browse("root")
 	b.see("#lagging tbody tr", "billing", "Blocked", "1,001")
-	b.see("#warnings", `Group "billing" cannot read 1001 records`)
+	b.see("#warnings", `Group "billing" has 1001 records behind`)
 	b.see("#headline .badge.warn", "warning")
 	b.seeNo("#healthy")
 	b.click("Groups")
@@ -172,4 +172,22 @@ func TestResetOfQueue(t *testing.T) {
 	b.see("#preview", "read 499 records again and skip 0 records", "500 records to read", "1 job leaves the list of failed jobs",
 		"Workers hold locks")
 	b.checkLayout("queue-reset")
+}
+
+func TestResetDoesWhatThePreviewSays(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t)
+	c.fillPartition(40)
+	c.commit("billing", "orders", 0)
+	b := c.browse("root")
+	b.see("#healthy .badge.idle", "The cluster is healthy")
+	b.see("#healthy", "1 group is stopped")
+	b.click("billing")
+	b.click("Reset offsets")
+	b.choose("[name=to]", "end")
+	b.click("Preview")
+	b.see("#preview", "skip 40 records")
+	c.fillPartition(7)
+	b.click("Reset")
+	b.seeColumn("Offset", "40")
 }

@@ -218,6 +218,7 @@ func (a *prefixAccount) admit(b *Broker, q api.Quota, partition uint32, n int64)
 		err = a.check(b, q)
 	}
 	if err != nil {
+		b.Limits.Reached.PrefixQuota.Add()
 		return err
 	}
 	a.admitted += n + batchOverhead

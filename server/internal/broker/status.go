@@ -223,6 +223,12 @@ func (b *Broker) limitsStatus() (all []api.LimitStatus) {
 				"their groups: delete the groups that you no longer need, or raise --max-memory",
 		},
 		{
+			"prefix_quota",
+			&reached.PrefixQuota,
+			`appends were refused, because their topics have reached the quota of a prefix: "zue-client quota list" ` +
+				"shows which; raise the quota, or remove records",
+		},
+		{
 			"transaction_memory",
 			&reached.Transactions,
 			"idle transactional ids have expired early, or transactions were refused" + raise,

@@ -117,11 +117,12 @@ func (c *Coordinator) topicLags() (lags []Lag, uncommitted map[string]int) {
 	defer c.measuring.Unlock()
 	system := c.broker.System()
 	uncommitted = map[string]int{}
-	topics := newTopicBounds(&system)
+	topics := c.newTopicBounds(&system)
 	for _, d := range c.list() {
 		g := c.progressOf(&system, &d)
-		byTopic := map[string][]groupOffset{}
-		for _, o := range g.offsets {
+		byTopic := map[string][]*groupOffset{}
+		for i := range g.offsets {
+			o := &g.offsets[i]
 			byTopic[o.Topic] = append(byTopic[o.Topic], o)
 		}
 		// The lag of an abandoned group only grows, so such groups would crowd out those that are in use.
@@ -133,12 +134,13 @@ func (c *Coordinator) topicLags() (lags []Lag, uncommitted map[string]int) {
 			if abandoned[topic] {
 				continue
 			}
-			slices.SortFunc(offsets, func(a, b groupOffset) int {
+			slices.SortFunc(offsets, func(a, b *groupOffset) int {
 				return cmp.Or(cmp.Compare(b.Lag, a.Lag), cmp.Compare(a.Partition, b.Partition))
 			})
-			sum := Lag{Group: d.Name, Topic: topic, Members: g.members, Position: totalPosition(offsets)}
+			sum := Lag{Group: d.Name, Topic: topic, Members: g.members}
 			for i, o := range offsets {
 				sum.Lag += o.Lag
+				sum.Position += o.position()
 				sum.Blocked += o.Blocked
 				if o.Queue != nil {
 					sum.Locked += uint64(o.Queue.Locked)
@@ -255,12 +257,18 @@ func (c *Coordinator) recordLags() {
 		c.recentLags.add(lagsAt{now, lags})
 		blocked := int64(0)
 		for _, b := range backlogs {
-			if c.measureBacklog(b, lagTimeBytes/maxSampled).blocker.age >= blockedAfter {
+			if older(b.uncommitted, c.measureBacklog(b.backlog, lagTimeBytes/maxSampled).blocker).age >= blockedAfter {
 				blocked++
 			}
 		}
 		c.blockedGroups.Store(blocked)
 	}
+}
+
+// heldBacklog is the backlog of a group in the partitions that have an old open transaction.
+type heldBacklog struct {
+	backlog
+	uncommitted blocker // the oldest transaction in the partitions in which the group has no offset
 }
 
 // BlockedGroups returns the number of groups that had the status blocked at the last sample, up to maxSampled.
@@ -277,21 +285,23 @@ func (h *lagSamples) add(sample lagsAt) {
 }
 
 // largestLags returns the total lags of the maxSampled groups that are furthest behind. It returns nil if this node is
-// not the leader, or if its state machine is replaced during the call. mayBeBlocked has, for as many groups, their
-// backlog in the partitions with an old open transaction.
-func (c *Coordinator) largestLags() (lags []hashedLag, mayBeBlocked []backlog) {
+// not the leader, or if its state machine is replaced during the call. mayBeBlocked also has at most
+// maxSampled groups.
+func (c *Coordinator) largestLags() (lags []hashedLag, mayBeBlocked []heldBacklog) {
 	c.measuring.Lock()
 	defer c.measuring.Unlock()
 	system := c.broker.System()
+	topics := c.newTopicBounds(&system)
 	for _, d := range c.list() {
 		g, err := c.confirmedProgress(&system, &d)
 		if err != nil {
 			return nil, nil
 		}
 		lags = append(lags, hashLag(d.Name, g.offsets))
+		_, uncommitted := topics.blockedUncommitted(&g)
 		held := slices.DeleteFunc(g.offsets, func(o groupOffset) bool { return o.blocker.age < blockedAfter })
-		if len(held) > 0 && len(mayBeBlocked) < maxSampled {
-			mayBeBlocked = append(mayBeBlocked, backlogOf(held, maxPartitionLags))
+		if (len(held) > 0 || uncommitted.age >= blockedAfter) && len(mayBeBlocked) < maxSampled {
+			mayBeBlocked = append(mayBeBlocked, heldBacklog{backlogOf(held, maxPartitionLags), uncommitted})
 		}
 	}
 	slices.SortFunc(lags, func(a, b hashedLag) int { return cmp.Compare(b.lag, a.lag) })
@@ -316,9 +326,23 @@ func (h *lagSamples) of(group string) []api.LagSample {
 // a sample that is younger than minTrendPeriod would make a working group look stalled.
 const trendPeriod, minTrendPeriod = time.Minute + sampleInterval, 10 * time.Second
 
+// lagTrend is the development of a group's lag since an earlier sample.
+type lagTrend struct {
+	api.LagTrend
+	wasIdle bool // the group had no lag then
+}
+
+// public returns the trend in the form of the API. t may be nil.
+func (t *lagTrend) public() *api.LagTrend {
+	if t == nil {
+		return nil
+	}
+	return &t.LagTrend
+}
+
 // trend compares a group's current lag and position with those of about a minute ago, or with the first sample after a
 // jump of its offsets. It returns nil if there is no suitable sample.
-func (h *lagSamples) trend(current hashedLag, now time.Time) (trend *api.LagTrend) {
+func (h *lagSamples) trend(current hashedLag, now time.Time) (trend *lagTrend) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	later := current
@@ -329,10 +353,10 @@ func (h *lagSamples) trend(current hashedLag, now time.Time) (trend *api.LagTren
 			break
 		}
 		if age >= minTrendPeriod {
-			trend = &api.LagTrend{
+			trend = &lagTrend{wasIdle: l.lag == 0, LagTrend: api.LagTrend{
 				Growth:   float64(int64(current.lag-l.lag)) / age.Seconds(),
 				Progress: float64(current.position-l.position) / age.Seconds(),
-			}
+			}}
 		}
 		later = *l
 	}

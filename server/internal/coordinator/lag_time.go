@@ -63,9 +63,7 @@ func (c *Coordinator) measureBacklog(b backlog, maxBytes int) (ages backlogAges)
 		lag := r.lagTime(s.Span, c.now())
 		if reachedTransaction := lag != nil && lag.Seconds == 0 && s.blocker.age > 0; reachedTransaction {
 			lag.Seconds = s.blocker.age.Seconds()
-			if s.blocker.age > ages.blocker.age {
-				ages.blocker = s.blocker
-			}
+			ages.blocker = older(ages.blocker, s.blocker)
 		}
 		ages.each = append(ages.each, lag)
 		oldest.AtLeast = oldest.AtLeast || lag == nil || lag.AtLeast

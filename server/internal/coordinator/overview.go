@@ -2,6 +2,7 @@ package coordinator
 
 import (
 	"cmp"
+	"maps"
 	"math"
 	"slices"
 	"sort"
@@ -89,10 +90,12 @@ func (c *Coordinator) judgeGroups(all []*foundGroup) {
 		ages := c.measureBacklog(g.backlog, min(lagTimeBytes/max(lagging, 1), bytesLeft))
 		bytesLeft -= ages.bytesRead
 		g.LagTime = ages.oldest
+		var trend *lagTrend
 		if g.Hidden == 0 {
-			g.LagTrend = c.recentLags.trend(g.current, c.now())
+			trend = c.recentLags.trend(g.current, c.now())
 		}
-		g.GroupHealth = g.totals.judge(g.Name, &ages, g.LagTrend)
+		g.LagTrend = trend.public()
+		g.GroupHealth = g.totals.judge(g.Name, &ages, trend)
 	}
 }
 
@@ -106,7 +109,7 @@ func (c *Coordinator) findGroups(caller *broker.Caller, q *api.GroupQuery) (foun
 	c.measuring.Lock()
 	defer c.measuring.Unlock()
 	search := strings.ToLower(q.Search)
-	topics := newTopicBounds(caller)
+	topics := c.newTopicBounds(caller)
 	for _, d := range all {
 		onEarlierPage := q.After != "" && d.Name <= q.After
 		if onEarlierPage || !strings.Contains(strings.ToLower(d.Name), search) {
@@ -171,12 +174,12 @@ func compareLagTimes(a, b *api.GroupSummary) int {
 }
 
 // topicsOf returns the topics of offsets, sorted.
-func topicsOf(offsets []groupOffset) (topics []string) {
-	for _, o := range offsets {
-		topics = append(topics, o.Topic)
+func topicsOf(offsets []groupOffset) []string {
+	topics := map[string]bool{}
+	for i := range offsets {
+		topics[offsets[i].Topic] = true
 	}
-	slices.Sort(topics)
-	return slices.Compact(topics)
+	return slices.Sorted(maps.Keys(topics))
 }
 
 // describeGroup returns a group's members, offsets and recent lags. If there are too many offsets for one response, it
@@ -193,13 +196,13 @@ func (c *Coordinator) describeGroup(caller *broker.Caller, s api.GroupSelection)
 		return g, err
 	}
 	permissions := groupPermissions(caller, &d, seen) // before inTopic overwrites seen.offsets
-	var trend *api.LagTrend
+	var trend *lagTrend
 	if seen.hidden == 0 {
 		trend = c.recentLags.trend(hashLag(s.Group, seen.offsets), c.now())
 	}
 	seen = seen.inTopic(s.Topic)
 	offsets := seen.offsets
-	topics := newTopicBounds(caller)
+	topics := c.newTopicBounds(caller)
 	totals, uncommitted := c.totalsOf(caller, s.Group, &seen, topics), topics.listUncommitted(&seen)
 	members, truncated := membersOf(caller, &d)
 	g = api.Group{
@@ -222,7 +225,7 @@ func (c *Coordinator) describeGroup(caller *broker.Caller, s api.GroupSelection)
 		g.LagSamples = c.recentLags.of(s.Group)
 	}
 	if s.Topic == "" {
-		g.LagTrend = trend
+		g.LagTrend = trend.public()
 	}
 	g.Permissions = permissions
 	hasDeadLetters := d.Kind == groups.Share && seen.deadLetterTopic != ""

@@ -17,9 +17,8 @@ type groupOffset struct {
 	api.GroupOffset
 	queue *QueueState // contains GroupOffset.Queue; nil unless the group is a share group
 
-	readable   broker.Span // from the first unfinished record up to the open transaction, if any, or to the end
-	blocker    blocker     // the open transaction that holds back GroupOffset.Blocked
-	hasRecords bool        // the partition is not empty
+	readable broker.Span // from the first unfinished record up to the open transaction, if any, or to the end
+	blocker  blocker     // the open transaction that holds back GroupOffset.Blocked
 }
 
 // blocker is an open transaction that holds back records.
@@ -27,6 +26,13 @@ type blocker struct {
 	producer int64
 	age      time.Duration // 0 if there is no such transaction
 	id       string        // "" if the caller may not describe it
+}
+
+func older(a, b blocker) blocker {
+	if b.age > a.age {
+		return b
+	}
+	return a
 }
 
 // position returns a number that grows whenever the group finishes a record. For a consumer group, it is the committed
@@ -109,6 +115,7 @@ func (c *Coordinator) progressOf(caller *broker.Caller, d *groups.Description) (
 // consumerGroupProgress returns a group's committed offsets and lags in the partitions that the caller may describe.
 func (c *Coordinator) consumerGroupProgress(caller *broker.Caller, group string) (g progress) {
 	offsets := peek(c, func(m *txn.Machine, _ time.Time) map[groups.Partition]groups.Offset { return m.Offsets(group) })
+	g.offsets = make([]groupOffset, 0, len(offsets))
 	for p, o := range offsets {
 		b, err := caller.Bounds(broker.Numbered(p.Number))
 		if errors.Is(err, errcode.TopicForbidden) {
@@ -130,9 +137,8 @@ func (c *Coordinator) consumerGroupProgress(caller *broker.Caller, group string)
 				Topic: p.Topic, Partition: p.Index, Offset: next, Metadata: o.Metadata, EndOffset: b.End,
 				Lag: b.End - firstUnread, Blocked: b.End - readable.End, Lost: b.Start - min(next, b.Start),
 			},
-			readable:   readable,
-			blocker:    blocker{producer: b.OpenProducer},
-			hasRecords: b.End > b.Start,
+			readable: readable,
+			blocker:  blocker{producer: b.OpenProducer},
 		})
 	}
 	return g
@@ -172,71 +178,4 @@ func totalPosition(offsets []groupOffset) (position uint64) {
 		position += offsets[i].position()
 	}
 	return position
-}
-
-// topicBounds finds the partitions in which groups have no offset. It looks at each topic only once, so that many groups
-// with few offsets in a large topic are cheap. It serves one request.
-type topicBounds struct {
-	caller  *broker.Caller
-	byTopic map[string]partitionBounds
-}
-
-// partitionBounds has the offsets of all partitions of a topic.
-type partitionBounds struct {
-	all         []api.UncommittedPartition
-	withRecords int
-}
-
-func newTopicBounds(caller *broker.Caller) topicBounds {
-	return topicBounds{caller, map[string]partitionBounds{}}
-}
-
-func (t topicBounds) of(name string) partitionBounds {
-	p, known := t.byTopic[name]
-	if known {
-		return p
-	}
-	topic, _ := t.caller.VisibleTopic(name) // it is empty if the topic was just deleted
-	for i := range topic.Partitions {
-		b, _ := t.caller.Bounds(topic.Partition(i))
-		p.all = append(p.all, api.UncommittedPartition{Topic: name, Partition: int32(i), StartOffset: b.Start, EndOffset: b.End})
-		if b.End > b.Start {
-			p.withRecords++
-		}
-	}
-	t.byTopic[name] = p
-	return p
-}
-
-// countUncommitted returns the number of partitions of a group's topics that have records, but no offset of the group.
-func (t topicBounds) countUncommitted(g *progress) (n int) {
-	committed, withRecords := map[string]int{}, map[string]int{}
-	for _, o := range g.offsets {
-		committed[o.Topic]++
-		if o.hasRecords {
-			withRecords[o.Topic]++
-		}
-	}
-	for _, name := range g.topics {
-		// The two counts of partitions with records were taken at different moments, so limit their difference.
-		p := t.of(name)
-		n += max(min(p.withRecords-withRecords[name], len(p.all)-committed[name]), 0)
-	}
-	return n
-}
-
-// listUncommitted returns the partitions of a group's topics in which it has no offset, sorted.
-func (t topicBounds) listUncommitted(g *progress) (list []api.UncommittedPartition) {
-	committed := map[partitionName]bool{}
-	for _, o := range g.offsets {
-		committed[partitionName{o.Topic, o.Partition}] = true
-	}
-	for _, name := range g.topics {
-		for _, p := range t.of(name).all {
-			if !committed[partitionName{name, p.Partition}] {
-				list = append(list, p)
-			}
-		}
-	}
-	return list
 }

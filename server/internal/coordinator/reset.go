@@ -215,6 +215,8 @@ type resetTarget struct {
 	offset  int64
 	// exact means that the client gave explicit offsets. An offset out of range is then an error, and is not clamped.
 	exact bool
+	// repairs means that the reset is a shift by 0, which must not move an offset that is in range.
+	repairs bool
 }
 
 // targetOf returns the new offsets that a reset request asks for. base holds the offsets to shift or to copy.
@@ -232,6 +234,7 @@ func targetOf(r *api.Reset, base progress) (t resetTarget, err error) {
 		var shift int64 // copying another group's offsets is a shift by 0
 		if r.Shift != nil {
 			shift = *r.Shift
+			t.repairs = shift == 0
 		}
 		wanted = shiftOffsets(base.offsets, shift)
 	}
@@ -327,6 +330,9 @@ func (t *resetTarget) clamp(caller *broker.Caller, o *Offset) error {
 		return err
 	}
 	within := min(max(wanted, bounds.Start), bounds.LastStableOffset)
+	if t.repairs {
+		within = min(max(wanted, bounds.Start), bounds.End)
+	}
 	if t.exact && within != wanted {
 		return errcode.New(errcode.OutOfRange, "offset %d of %s: must be between its first offset, %d, and its end, %d",
 			wanted, o.name(), bounds.Start, bounds.LastStableOffset)

@@ -64,10 +64,9 @@ func (c *Coordinator) shareGroupProgress(caller *broker.Caller, group string) (g
 					Queue:     &state.QueueState,
 					Blocked:   blocked,
 				},
-				queue:      state,
-				readable:   state.backlog,
-				blocker:    blocker{producer: q.Bounds.OpenProducer},
-				hasRecords: q.Bounds.End > q.Bounds.Start,
+				queue:    state,
+				readable: state.backlog,
+				blocker:  blocker{producer: q.Bounds.OpenProducer},
 			})
 		}
 	}

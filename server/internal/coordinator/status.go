@@ -37,6 +37,10 @@ type groupTotals struct {
 	locked, notDue, failed uint64
 	// unknown says that the group reads a topic that is hidden from the caller, or reads no topic that Zue knows of.
 	unknown bool
+	// beyondEnd counts the partitions whose end is before the committed offset, as after a restore.
+	beyondEnd int
+	// blocker is the oldest open transaction in the partitions in which the group has no offset.
+	blocker blocker
 	// deadLetterFailure is why the group's dead letters cannot be written, in words that the caller may see, or "".
 	deadLetterFailure string
 }
@@ -45,7 +49,12 @@ type groupTotals struct {
 func (c *Coordinator) totalsOf(caller *broker.Caller, group string, g *progress, topics topicBounds) groupTotals {
 	t := groupTotals{members: g.members, lag: totalLag(g.offsets), unknown: g.partial || len(g.topics) == 0}
 	t.health.UncommittedPartitions = topics.countUncommitted(g)
-	for _, o := range g.offsets {
+	t.health.Blocked, t.blocker = topics.blockedUncommitted(g)
+	for i := range g.offsets {
+		o := &g.offsets[i]
+		if o.Offset > o.EndOffset {
+			t.beyondEnd++
+		}
 		t.health.Blocked += o.Blocked
 		t.health.Lost += o.Lost
 		if q := o.queue; q != nil {
@@ -67,7 +76,7 @@ func (c *Coordinator) totalsOf(caller *broker.Caller, group string, g *progress,
 }
 
 // judge returns the status and the problems of a group. trend is nil if it is unknown.
-func (t *groupTotals) judge(group string, ages *backlogAges, trend *api.LagTrend) api.GroupHealth {
+func (t *groupTotals) judge(group string, ages *backlogAges, trend *lagTrend) api.GroupHealth {
 	h := t.health
 	h.Status = t.lagStatus(ages.oldest, trend)
 	applies := func(s api.GroupStatus) {
@@ -89,17 +98,27 @@ func (t *groupTotals) judge(group string, ages *backlogAges, trend *api.LagTrend
 		applies(api.GroupFailedJobs)
 	}
 	if h.Lost > 0 {
-		report(api.GroupLostRecords, "has lost %s that retention or a trim removed before the group read them: start "+
-			`its consumers, or accept the loss with "zue-client group reset <group> --shift 0"`, units.Count(h.Lost, "record"))
+		// A consumer whose offset is out of range continues at the end by default, and would lose the rest too.
+		report(api.GroupLostRecords, "has lost %s that retention or a trim removed unread: before you start its consumers, "+
+			`move it to the oldest record that is left with "zue-client group reset <group> --shift 0"`,
+			units.Count(h.Lost, "record"))
 	}
-	if b := ages.blocker; b.age >= blockedAfter {
+	if t.beyondEnd > 0 {
+		report(api.GroupUnknown, "has committed past the end of %s, so it may skip new records: stop its consumers, and "+
+			`use "zue-client group reset"`, units.Count(t.beyondEnd, "partition"))
+	}
+	if b := older(ages.blocker, t.blocker); b.age >= blockedAfter {
 		transaction := "an open transaction"
 		if b.id != "" {
 			transaction = fmt.Sprintf("the open transaction %.250q", b.id)
 		}
-		report(api.GroupBlocked, `cannot read %s, because %s has not ended for %s: restart its producer, or use `+
-			`"zue-client transaction abort"`,
+		report(api.GroupBlocked, "has %s behind %s, which has blocked read_committed consumers for %s: restart its "+
+			`producer, or use "zue-client transaction abort"`,
 			units.Count(h.Blocked, "record"), transaction, units.Duration(b.age.Truncate(time.Second)))
+	}
+	if h.Status == api.GroupStalled {
+		report(api.GroupStalled, "has members and %s to read, but makes no progress: look at the logs of its consumers",
+			units.Count(t.lag, "record"))
 	}
 	if t.deadLetterFailure != "" {
 		report(api.GroupFailedJobs, "cannot write the dead letters of %s (%s): correct that, or change its setting "+
@@ -113,27 +132,32 @@ func (t *groupTotals) judge(group string, ages *backlogAges, trend *api.LagTrend
 }
 
 // lagStatus returns the status that follows from a group's lag alone. age and trend are nil if they are unknown.
-func (t *groupTotals) lagStatus(age *api.LagTime, trend *api.LagTrend) api.GroupStatus {
+func (t *groupTotals) lagStatus(age *api.LagTime, trend *lagTrend) api.GroupStatus {
 	measured := age != nil && !age.AtLeast
 	isClose := age != nil && age.Seconds < closeSeconds
-	// Flink, Spark and HTTP workers make progress without being members, and a long job shows only as a lock.
+	// Flink, Spark and HTTP workers make progress without being members. A group that was idle a minute ago may not
+	// have had the time to commit.
 	progresses, growth := t.members > 0, 0.0
-	if trend != nil {
+	if trend != nil && (trend.Progress != 0 || !trend.wasIdle) {
 		progresses, growth = trend.Progress != 0, trend.Growth
 	}
-	progresses = progresses || t.locked > 0
+	// Workers that run a long job show only as a lock, and those whose jobs keep failing as retries.
+	progresses = progresses || t.locked > 0 || t.notDue > 0 && t.health.FailingJobs > 0
+	finishesSoon := trend == nil || float64(t.lag) < trend.Progress*closeSeconds
 	unattended := t.lag - t.locked - t.notDue - uint64(t.health.UnwrittenDeadLetters)
 	switch {
 	case t.lag == 0 || measured && age.Seconds == 0:
 		return api.GroupUpToDate
 	case isClose && measured:
 		return api.GroupKeepingUp
-	case isClose && progresses: // a partition that was not examined may be further behind
+	case isClose && progresses && finishesSoon: // records that were not examined may be older
 		return api.GroupWorking
 	case unattended == 0 && t.locked > 0:
 		return api.GroupWorking
 	case unattended == 0:
 		return api.GroupWaitingToRetry
+	case !progresses && age == nil && trend == nil:
+		return api.GroupUnknown
 	case !progresses && t.members == 0:
 		return api.GroupStopped
 	case !progresses:

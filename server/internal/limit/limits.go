@@ -77,6 +77,7 @@ type Reached struct {
 	Offsets      Counter // memory for committed offsets
 	StaleOffsets Counter // the same memory: groups that have lost unused offsets
 	Partitions   Counter // number of partitions
+	PrefixQuota  Counter // the stored bytes that a quota allows the topics with a prefix
 	Producers    Counter // number of idempotent producers
 	Sessions     Counter // memory for fetch sessions
 	Transactions Counter // memory for transactional ids

@@ -261,7 +261,7 @@ func TestDeadLetters(t *testing.T) {
 	require.Empty(t, s.WriteDeadLetters("g", []DeadLetters{{doomed, deadLetter}}), "one dead letter is written already")
 	require.Len(t, s.commit(s.WriteDeadLetters("g", []DeadLetters{{waiting, deadLetter}})).Batches, 1)
 	s.load(nil)
-	require.Equal(t, Progress{Partition: 1, Start: 4, Next: 4}, s.progress())
+	require.Equal(t, Progress{Partition: 1, Start: 4, Next: 4, DeadLettered: 3}, s.progress())
 }
 
 func TestMoveAndDelete(t *testing.T) {

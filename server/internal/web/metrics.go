@@ -283,6 +283,12 @@ func (s *state) collectBucket(out metricSink) {
 	counter("zue_direct_repeats_total", "Second attempts for slow uploads of bundles.", float64(b.Tier.Direct.Repeats))
 	gauge("zue_direct_waiting_bytes", "Memory of the batches that are on their way from this server to the bucket.",
 		float64(b.Tier.Direct.WaitingBytes))
+	if b.Uploading || b.Damage != "" {
+		gauge("zue_bucket_damaged",
+			"1 if the last listing of the bucket, or the scrub, has shown a missing or damaged object; only on the "+
+				"leader, and on a node that has just found damage.",
+			boolValue(b.Damage != ""))
+	}
 	// Only the uploading node reports the rest, because another node's lag of 0 would look healthy.
 	if !b.Uploading {
 		return
@@ -300,9 +306,6 @@ func (s *state) collectBucket(out metricSink) {
 	gauge("zue_bucket_needs_base_backup",
 		"1 if the backup cannot catch up until a new base backup is complete; only on the leader.",
 		boolValue(b.NeedsBaseBackup))
-	gauge("zue_bucket_damaged",
-		"1 if the last listing of the bucket, or the scrub, has shown a missing or damaged object; only on the leader.",
-		boolValue(b.Damage != ""))
 	gauge("zue_tier_backlog_bytes",
 		"Bytes that are past their local retention but not uploaded yet; only on the leader.",
 		float64(b.Tier.BacklogBytes))

@@ -90,13 +90,12 @@ func serverMessageOnly(err error) error {
 // listedGroup is a group in the output of list. Lag is nil if the group has offsets in topics that the user may not
 // describe.
 type listedGroup struct {
-	Group   string  `json:"group"`
-	Type    string  `json:"type"`
-	State   string  `json:"state"`
-	Members int     `json:"members"`
-	Lag     *uint64 `json:"lag"`
-
-	Status api.GroupStatus `json:"status"`
+	Group   string          `json:"group"`
+	Status  api.GroupStatus `json:"status"`
+	Type    string          `json:"type"`
+	State   string          `json:"state"`
+	Members int             `json:"members"`
+	Lag     *uint64         `json:"lag"`
 }
 
 // statusOf returns the status of a group, which an older server does not report.
@@ -125,7 +124,7 @@ func (a *app) listGroups(ctx context.Context, c *client.Client) error {
 	var items []any
 	t.Add("group\ttype\tstate\tmembers\tlag\tstatus")
 	for _, g := range all {
-		s := listedGroup{g.Name, g.Type, g.State, g.Members, &g.Lag, statusOf(&g.GroupHealth)}
+		s := listedGroup{g.Name, statusOf(&g.GroupHealth), g.Type, g.State, g.Members, &g.Lag}
 		lag := fmt.Sprint(g.Lag)
 		if g.Hidden > 0 { // the group has offsets in topics that the user may not describe
 			s.Lag, lag = nil, "?"

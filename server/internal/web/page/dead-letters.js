@@ -61,12 +61,13 @@ const jobLink = ({ topic, partition }, offset, text) => link(address(["topics", 
 
 function failedJobs(view, group, { jobs, unlisted, unwritten_dead_letters: unwritten = 0 }) {
   const dropped = rangesOf(jobs).filter((range) => range.state !== "dead-lettered");
+  const redrivable = jobs.count - sizeOf(dropped.filter((range) => range.state === "expired"));
   const total = jobs.count + unlisted + unwritten;
   const topic = group.dead_letter_topic;
   const hidden = group.hidden_offsets > 0;
   const none = hidden ? badge("idle", "Unknown") : badge("good", "No failed jobs");
   const actions = group.permissions.reset && el("div", { class: "actions change" },
-    jobs.count > 0 && button(`Send back ${count(jobs.count, "job")}`, () => openRedrive(view, group.name, jobs.count), "primary"),
+    redrivable > 0 && button(`Send back ${count(redrivable, "job")}`, () => openRedrive(view, group.name, redrivable), "primary"),
     dropped.length > 0 && button("Forget dropped jobs", () => openForget(view, group.name, false)),
     jobs.count + unlisted > sizeOf(dropped) && button("Forget all failed jobs", () => openForget(view, group.name, true)));
   return [

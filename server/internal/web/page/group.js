@@ -195,10 +195,13 @@ function resetRequest({ topic, to, offset, time }) {
 // openReset shows a form that resets offsets only after a preview of the same request.
 function openReset(view, group) {
   let edits = 0;
+  let previewed;
   const form = openForm("reset-form", async (fields, pressed) => {
     const dryRun = pressed !== "apply";
     const editsBefore = edits;
-    const result = await change("POST", "groups/-/reset" + query({ name: group.name }), { ...resetRequest(fields), dry_run: dryRun });
+    // Records that have arrived since the preview must not be skipped too. The start is looked up again, because retention moves it.
+    const request = dryRun || fields.to.value === "start" ? resetRequest(fields) : { offsets: previewed };
+    const result = await change("POST", "groups/-/reset" + query({ name: group.name }), { ...request, dry_run: dryRun });
     const { offsets } = result;
     if (!dryRun) {
       notify(`Reset ${count(offsets.length, "offset")}.`);
@@ -206,6 +209,7 @@ function openReset(view, group) {
       return "close";
     }
     if (edits === editsBefore) {
+      previewed = offsets.map(({ topic, partition, to }) => ({ topic, partition, offset: to }));
       patch($("#preview", form), resetPreview(group, result));
       fields.apply.disabled = offsets.length === 0;
     }

@@ -19,10 +19,10 @@ const checkedGroups = 50;
 export function overviewView(view) {
   const guide = welcome(view);
   const summary = el("div");
-  let topicCount, groupProblems;
+  let topicCount, worstGroups;
   const showSummary = () => {
     if (!health.cluster) return;
-    patch(summary, mayMonitor() && [attention(health.cluster, groupProblems), totals(health.cluster, topicCount)]);
+    patch(summary, mayMonitor() && [attention(health.cluster, worstGroups), totals(health.cluster, topicCount)]);
     summary.classList.toggle("stale", health.failure !== "");
   };
   const showTopics = (list) => {
@@ -31,7 +31,7 @@ export function overviewView(view) {
     showSummary();
   };
   const showGroups = (groups) => {
-    groupProblems = groups?.flatMap((g) => g.problems ?? []).map((problem) => ({ problem }));
+    worstGroups = groups;
     showSummary();
   };
   onHealth(view, showSummary);
@@ -46,13 +46,16 @@ export function overviewView(view) {
   ];
 }
 
-// attention shows the findings of zue-client doctor. groupProblems is undefined while the list of groups is unknown.
-function attention({ problems: ofCluster, nodes }, groupProblems) {
-  const problems = ofCluster.concat(groupProblems ?? []);
+// attention shows the findings of zue-client doctor. groups has the worst groups, or is undefined while they are unknown.
+function attention({ problems: ofCluster, nodes }, groups) {
+  const problems = ofCluster.concat(groups?.flatMap((g) => g.problems ?? []).map((problem) => ({ problem })) ?? []);
   if (problems.length > 0) return card("warnings", "Needs attention", null, el("ul", { class: "findings" }, problems.map(finding)));
-  if (health.failure || !groupProblems) return false;
-  return el("p", { id: "healthy" }, badge("good", "The cluster is healthy"),
-    " All checks of ", code("zue-client doctor"), ` pass on ${count(nodes.length, "node")}.`);
+  if (health.failure || !groups) return false;
+  // Only the operator knows whether these groups are meant to run, so doctor does not report them.
+  const idle = groups.filter((g) => g.status === "stopped" || g.status === "failed_jobs").length;
+  return el("p", { id: "healthy" }, badge(idle > 0 ? "idle" : "good", "The cluster is healthy"),
+    " All checks of ", code("zue-client doctor"), ` pass on ${count(nodes.length, "node")}.`,
+    idle > 0 && ` But ${idle === checkedGroups ? "at least " : ""}${count(idle, "group")} ${idle === 1 ? "is stopped or has" : "are stopped or have"} failed jobs.`);
 }
 
 export function finding({ urgent, problem }) {
