@@ -37,7 +37,7 @@ var cheatSheet = map[string]string{
 	"copy records through JSON":                `zue-client: line \d+ names partition [12], which topic "default" does not have.*\n{"topic":"default","records":12,.*\n`,
 	"read in a group":                          `1\n2\n3\n`,
 	"list groups":                              `group +type +state +members +lag +status\nbilling +classic +Empty +0 +9 +keeping_up\n`,
-	"show the lag of a group":                  `billing has 0 members.*\n\ntopic +partition +committed +end +lag +member\n(orders .*\n){3}`,
+	"show the lag of a group":                  `billing has 0 members.*\n\ntopic +partition +committed +end +lag +member\n(orders .*\n){3}\nstatus: keeping_up\n`,
 	"change the settings of a group":           `changed group billing: consumer.session.timeout.ms=30s\n`,
 	"let a group start again":                  `topic +partition +old +new\n(orders +\d +\d +0\n){3}`,
 	"give a group the offsets of another":      `topic +partition +old +new\n(orders +\d +- +0\n){3}`,

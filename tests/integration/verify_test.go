@@ -162,6 +162,8 @@ func TestVerifyCleanedLogs(t *testing.T) {
 	s.client("topic create", "accounts", "cleanup.policy=compact")
 	s.client("topic create", "events", "retention.bytes=100000")
 	s.client("append", "--topic", "accounts", "first", "first value")
+	// Wait for the leader's link to the restarted node, which would otherwise get entries that are cleaned already.
+	s.requireSame(`0 to 0\b`)
 	transactor := s.kafka(kgo.TransactionalID("billing"), kgo.ProducerBatchCompression(kgo.NoCompression()))
 	for i := range 40 { // 8 segments, because the newest three or four are not cleaned
 		value := []byte(strings.Repeat("v", 100_000))
