@@ -60,8 +60,8 @@ type PartitionLag struct {
 }
 
 // Lags returns the largest consumer lags in descending order, or nothing if this node is not the leader. uncommitted
-// counts, by group, the partitions with records that its lag leaves out because it has no offset in them. Lags serves
-// the server's own metrics, so it checks no permissions.
+// counts, by group, the partitions that have had records, but that its lag leaves out because it has no offset in
+// them. Lags serves the server's own metrics, so it checks no permissions.
 func (c *Coordinator) Lags() (lags []Lag, uncommitted map[string]int) {
 	lags, uncommitted = c.topicLags()
 	lags = c.withoutFalseLag(lags)
@@ -285,8 +285,8 @@ func (h *lagSamples) add(sample lagsAt) {
 }
 
 // largestLags returns the total lags of the maxSampled groups that are furthest behind. It returns nil if this node is
-// not the leader, or if its state machine is replaced during the call. mayBeBlocked also has at most
-// maxSampled groups.
+// not the leader, or if its state machine is replaced during the call. mayBeBlocked has the backlogs of up
+// to maxSampled groups that read a partition with an old open transaction.
 func (c *Coordinator) largestLags() (lags []hashedLag, mayBeBlocked []heldBacklog) {
 	c.measuring.Lock()
 	defer c.measuring.Unlock()

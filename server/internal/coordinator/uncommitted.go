@@ -17,7 +17,7 @@ type topicBounds struct {
 type partitionBounds struct {
 	all     []api.UncommittedPartition
 	used    int           // how many have ever had a record
-	blocked []groupOffset // those with an open transaction; only Partition and the fields about it are set
+	blocked []groupOffset // those with an open transaction; only Partition, Blocked, BlockedBy and blocker are set
 }
 
 func (c *Coordinator) newTopicBounds(caller *broker.Caller) topicBounds {
@@ -64,7 +64,7 @@ func (t topicBounds) countUncommitted(g *progress) int {
 			used--
 		}
 	}
-	// The group's partitions and those of its topics were looked at in different moments, so limit the difference.
+	// The group's partitions and those of its topics were read at different moments, so the count can be out of range.
 	return max(min(used, all-len(g.offsets)), 0)
 }
 
