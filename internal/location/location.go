@@ -15,6 +15,7 @@ import (
 	"strings"
 
 	"github.com/zue-log/zue/storage/bucket"
+	"github.com/zue-log/zue/storage/repository"
 )
 
 var (
@@ -33,6 +34,12 @@ var services = map[string]func(ctx context.Context, name string, o options, dial
 
 // IsURL reports whether a location has a scheme. Otherwise it is a path.
 func IsURL(location string) bool { return scheme.MatchString(location) }
+
+// The permissions of new files in a bucket that is a local directory, as the last argument of [Open].
+const (
+	PrivateFiles    = true // readable only by the account that has written them
+	DefaultFileMode = false
+)
 
 // Open returns a client for the bucket at location, which is a URL such as s3://name/prefix, or a local directory. It
 // sends no request yet. The flag private applies only to a directory, and makes new files readable only by their owner.
@@ -97,4 +104,14 @@ func settingsFileError(err error) error {
 		return errors.New(err.Error())
 	}
 	return err
+}
+
+// FindSuccession returns the cluster that has replaced the one whose backup is in b, or nil.
+func FindSuccession(ctx context.Context, b bucket.Bucket) (*repository.Succession, error) {
+	open := func(name string) (bucket.Bucket, error) { return Open(ctx, name, DefaultFileMode) }
+	succession, err := repository.FindSuccession(ctx, b, open)
+	if err != nil {
+		return nil, fmt.Errorf("check whether a promoted standby has replaced the cluster of %s: %w", b, err)
+	}
+	return succession, nil
 }

@@ -30,6 +30,13 @@ type UsageError struct{ error }
 // Usagef returns a [UsageError].
 func Usagef(format string, args ...any) error { return UsageError{fmt.Errorf(format, args...)} }
 
+// ValueError marks an error about an invalid value in an argument, a flag or a file. The program exits with the code of
+// a usage error, but does not print the usage, which would not help.
+type ValueError struct{ Err error }
+
+// Error implements error.
+func (e ValueError) Error() string { return e.Err.Error() }
+
 // SignalContext returns a context that ends at the first SIGINT or SIGTERM. The second one ends the program at once.
 func SignalContext() context.Context {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
@@ -64,7 +71,15 @@ func Report(cmd *cobra.Command, err error, usage string) int {
 		cmd.PrintErr(usage)
 		return ExitUsage
 	}
+	if errors.As(err, new(ValueError)) {
+		return ExitUsage
+	}
 	return ExitFailed
+}
+
+// Notifier returns a function that prints a message to the standard error of cmd, after the name of the program.
+func Notifier(cmd *cobra.Command) func(message string) {
+	return func(message string) { cmd.PrintErrf("%s: %s\n", cmd.Root().Name(), message) }
 }
 
 // ShortUsage returns the usage of a command with its examples, and without its flags.

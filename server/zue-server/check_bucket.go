@@ -34,11 +34,12 @@ The exit code is 1 if a check fails.`,
 		Args: func(_ *cobra.Command, args []string) error { return program.CheckArgs(args, "location") },
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if !location.IsURL(args[0]) {
-				return valueError{fmt.Errorf("<location>: %w", location.ErrSyntax)}
+				return program.ValueError{Err: fmt.Errorf("<location>: %w", location.ErrSyntax)}
 			}
-			b, err := location.Open(patientContext(cmd), args[0], privateFiles)
+			ctx := location.WithPatience(cmd.Context(), program.Notifier(cmd))
+			b, err := location.Open(ctx, args[0], location.PrivateFiles)
 			if err != nil {
-				return valueError{fmt.Errorf("<location>: %w", err)}
+				return program.ValueError{Err: fmt.Errorf("<location>: %w", err)}
 			}
 			if dir, isDir := b.(bucket.Dir); isDir {
 				if _, err := os.Stat(dir.Path); errors.Is(err, fs.ErrNotExist) {
@@ -72,7 +73,7 @@ func printBucketCheck(ctx context.Context, out io.Writer, b bucket.Bucket, o loc
 	}
 	fmt.Fprintf(out, "%s passed all %d checks.\n", b, tried)
 	// A bucket that works is of no use to the nodes of a replaced cluster. An error does not concern the checks.
-	if succession, _ := findSuccession(ctx, b); succession != nil {
+	if succession, _ := location.FindSuccession(ctx, b); succession != nil {
 		fmt.Fprintf(out, "Note: %s. The new cluster keeps this --bucket, but the old one can no longer use it.\n",
 			succession)
 	}

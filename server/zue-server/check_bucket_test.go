@@ -11,6 +11,7 @@ import (
 	"github.com/zue-log/zue/internal/location"
 	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/storage/bucket"
+	"github.com/zue-log/zue/storage/repository"
 )
 
 func TestCheckBucketCommand(t *testing.T) {
@@ -24,4 +25,18 @@ func TestCheckBucketCommand(t *testing.T) {
 		require.Equal(t, program.ExitUsage,
 			run(t.Context(), []string{"check-bucket", mistyped}, io.Discard, io.Discard))
 	}
+}
+
+func TestCheckBucketNamesThePromotedCluster(t *testing.T) {
+	const replaced, promoted = 1, 2
+	top := bucket.Dir{Path: t.TempDir()}
+	folder := repository.PromotedFolder(top, promoted)
+	require.NoError(t, repository.Acquire(t.Context(), top, replaced))
+	require.NoError(t, repository.WriteMark(t.Context(), top, replaced, []byte(`{"cluster":"2"}`)))
+	require.NoError(t, repository.Acquire(t.Context(), folder, promoted))
+
+	var out strings.Builder
+	small := location.CheckOptions{LargeBytes: 100, ListedObjects: 3}
+	require.NoError(t, printBucketCheck(t.Context(), &out, top, small))
+	require.Contains(t, out.String(), " is in "+folder.String()+".")
 }

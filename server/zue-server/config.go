@@ -25,6 +25,7 @@ import (
 	"github.com/zue-log/zue/replication"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/server"
+	"github.com/zue-log/zue/server/internal/limit"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 	"github.com/zue-log/zue/storage/bucket"
@@ -244,13 +245,13 @@ func unknownVariables(f *pflag.FlagSet) (warnings []warning) {
 	return warnings
 }
 
-// flagError rewords an error of the flag parser: an invalid value becomes a valueError, and anything else a usage
-// error.
+// flagError rewords an error of the flag parser: an invalid value becomes a [program.ValueError], and anything else a
+// usage error.
 func flagError(_ *cobra.Command, err error) error {
 	if !errors.As(err, new(*pflag.InvalidValueError)) {
 		return program.Usagef("%w", err)
 	}
-	return valueError{program.FlagError(err)}
+	return program.ValueError{Err: program.FlagError(err)}
 }
 
 // parseSync parses the value of --sync.
@@ -295,7 +296,7 @@ func (c *config) read(args []string, flags *pflag.FlagSet, stderr io.Writer) err
 	logger := newLogger(c.logFormat, level, stderr)
 	c.member.Storage.Logger, c.member.Server.Logger = logger, logger
 	c.readNumbers(check)
-	c.member.Server.MaxMemory, err = planMemory(c.member.Server.MaxMemory, cgroupLimit(os.DirFS("/")))
+	c.member.Server.MaxMemory, err = planMemory(c.member.Server.MaxMemory, limit.CgroupMemory(os.DirFS("/")))
 	errs = append(errs, err)
 	c.readTLS(check, flags)
 	isUnknown := func(protocol string) bool { return !slices.Contains([]string{"zue", "http", "kafka"}, protocol) }
@@ -487,21 +488,15 @@ func (c *config) readBucket(check checker, flags *pflag.FlagSet) (err error) {
 		return nil
 	}
 	for _, former := range c.formerBuckets {
-		b, err := openBucket("former-bucket", former, defaultFileMode)
+		b, err := openBucket("former-bucket", former, location.DefaultFileMode)
 		if err != nil {
 			return err
 		}
 		o.FormerBuckets = append(o.FormerBuckets, b)
 	}
-	o.Bucket, err = openBucket("bucket", c.bucket, privateFiles)
+	o.Bucket, err = openBucket("bucket", c.bucket, location.PrivateFiles)
 	return err
 }
-
-// The permissions of new files in a bucket that is a local directory, as the last argument of [location.Open].
-const (
-	privateFiles    = true // readable only by the account that has written them
-	defaultFileMode = false
-)
 
 // openBucket opens the bucket at url. flag names the flag that gave the URL, for error messages.
 // If private is true and the bucket is a directory, new files are readable only by their owner.

@@ -88,7 +88,7 @@ cluster is ready, and ends when the process that has started it ends. See docs/s
 			d.nodesSet = cmd.Flags().Changed("nodes")
 			d.tlsSet = cmd.Flags().Changed("tls")
 			if err := d.read(stderr); err != nil {
-				return valueError{err}
+				return program.ValueError{Err: err}
 			}
 			return d.run(cmd.Context())
 		},

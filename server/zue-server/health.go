@@ -41,7 +41,7 @@ unless the server is ready. It is the health check of the container image, and n
 		RunE: func(cmd *cobra.Command, args []string) error {
 			page, err := readyURL(args)
 			if err != nil {
-				return valueError{err}
+				return program.ValueError{Err: err}
 			}
 			if err := checkReady(cmd.Context(), page); err != nil {
 				return err

@@ -25,6 +25,7 @@ import (
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/server"
+	"github.com/zue-log/zue/server/internal/offline"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/vfs"
 )
@@ -60,18 +61,10 @@ func handleSignals(signals <-chan os.Signal, stop context.CancelCauseFunc) {
 	os.Exit(exitSignal + int(second))
 }
 
-// valueError marks an error about an invalid value in an argument, a flag or a file. The program exits with the code of
-// a usage error, but does not print the usage, which would not help.
-type valueError struct{ error }
-
 // run runs the program until ctx ends, and returns the exit code.
 func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	cmd, err := program.Execute(ctx, command(stderr), args, stdout, stderr)
-	code := program.Report(cmd, withPermissionAdvice(err), "\n"+program.ShortUsage(cmd))
-	if errors.As(err, new(valueError)) {
-		return program.ExitUsage
-	}
-	return code
+	return program.Report(cmd, withPermissionAdvice(err), "\n"+program.ShortUsage(cmd))
 }
 
 // command returns the root command, which runs the server, with all subcommands.
@@ -96,25 +89,16 @@ and ZUE_PEERS, it needs no arguments. docs/reference/configuration.md describes 
 		Args: checkArgs,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if err := c.read(args, cmd.Flags(), stderr); err != nil {
-				return valueError{err}
+				return program.ValueError{Err: err}
 			}
 			return serve(cmd.Context(), c)
 		},
 	}
 	cmd.SetFlagErrorFunc(flagError)
 	c.flags(cmd.Flags())
-	cmd.AddCommand(
-		checkBucketCommand(),
-		devCommand(stderr),
-		healthCommand(),
-		leftoversCommand(),
-		recoverCommand(),
-		restoreCommand(),
-		salvageCommand(),
-		verifyCommand(),
-		program.DocsCommand(),
-	)
-	cmd.AddCommand(dismissCutCommand(), rejoinCommand(), staySeparateCommand(), program.VersionCommand())
+	cmd.AddCommand(checkBucketCommand(), devCommand(stderr), healthCommand())
+	cmd.AddCommand(offline.Commands()...)
+	cmd.AddCommand(program.DocsCommand(), program.VersionCommand())
 	cmd.CompletionOptions.HiddenDefaultCmd = true
 	return cmd
 }

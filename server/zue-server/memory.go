@@ -3,13 +3,8 @@ package main
 import (
 	"cmp"
 	"fmt"
-	"io/fs"
-	"math"
 	"os"
-	"path"
 	"runtime/debug"
-	"strconv"
-	"strings"
 
 	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/server"
@@ -41,33 +36,4 @@ func planMemory(flag, limit int64) (int64, error) {
 			"under load: %s", units.ExactSize(limit), advice)
 	}
 	return cmp.Or(flag, min(server.DefaultMaxMemory, limit/4*3)), nil
-}
-
-// cgroupLimit returns the memory limit of this process in bytes, or the largest number if it has none. root is the root
-// of the file system.
-func cgroupLimit(root fs.FS) int64 {
-	memory := int64(math.MaxInt64)
-	groups, _ := fs.ReadFile(root, "proc/self/cgroup") // other systems than Linux have none
-	for line := range strings.Lines(string(groups)) {
-		fields := strings.SplitN(strings.TrimSpace(line), ":", 3) // number, controllers, path
-		if len(fields) < 3 {
-			continue
-		}
-		controllers, groupPath := fields[1], fields[2]
-		mount, file := "sys/fs/cgroup", "memory.max"
-		if controllers != "" { // cgroup version 1
-			mount, file = "sys/fs/cgroup/"+controllers, "memory.limit_in_bytes"
-		}
-		// Each parent can have a limit. In a container, the root of the mount may be the process's own group.
-		for dir := path.Clean("/" + groupPath); ; dir = path.Dir(dir) {
-			text, _ := fs.ReadFile(root, path.Join(mount, dir, file))
-			if limit, err := strconv.ParseInt(strings.TrimSpace(string(text)), 10, 64); err == nil { // "max" means none
-				memory = min(memory, limit)
-			}
-			if dir == "/" {
-				break
-			}
-		}
-	}
-	return memory
 }

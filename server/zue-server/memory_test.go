@@ -5,6 +5,8 @@ import (
 	"testing/fstest"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/zue-log/zue/server/internal/limit"
 )
 
 func TestDefaultMemory(t *testing.T) {
@@ -27,7 +29,7 @@ func TestDefaultMemory(t *testing.T) {
 		for file, text := range c.files {
 			root[file] = &fstest.MapFile{Data: []byte(text)}
 		}
-		memory, err := planMemory(0, cgroupLimit(root))
+		memory, err := planMemory(0, limit.CgroupMemory(root))
 		require.NoError(t, err, name)
 		require.Equal(t, c.mib<<20, memory, name)
 	}

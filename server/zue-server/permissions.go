@@ -11,6 +11,8 @@ import (
 	"syscall"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/zue-log/zue/internal/program"
 )
 
 // withPermissionAdvice adds a line to err for each file or directory to which the server was denied access.
@@ -28,8 +30,8 @@ func permissionAdvice(err error) (lines []string) {
 		if errors.Is(err, syscall.EACCES) {
 			return []string{explainDenial(err.Path)}
 		}
-	case valueError:
-		return permissionAdvice(err.error)
+	case program.ValueError:
+		return permissionAdvice(err.Err)
 	case interface{ Unwrap() error }:
 		return permissionAdvice(err.Unwrap())
 	case interface{ Unwrap() []error }:

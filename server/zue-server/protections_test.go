@@ -71,3 +71,26 @@ func TestVolumeIsNotMounted(t *testing.T) {
 	require.NoError(t, err)
 	require.Empty(t, created)
 }
+
+func TestSecretInLocationIsNotPrinted(t *testing.T) {
+	for _, location := range []string{
+		"s3://key:hidden@name/prefix",
+		"s3://key:hid/hidden@name",
+		"s3://name?key=hidden",
+		"https://hidden",
+		"file://hidden/dir",
+		"s3://key:hidden",
+	} {
+		for _, args := range [][]string{
+			{"verify", "backup", "--bucket", location}, {"verify", "backup", "--former-bucket", location},
+			{"verify", location}, {"restore", location, t.TempDir()}, {"restore", "backup", location}, {"0", t.TempDir(), "--bucket", location},
+			{"0", t.TempDir(), "--bucket", location, "--bucket-keep", "0s"},
+			{"0", t.TempDir(), "--bucket", "file://" + t.TempDir(), "--former-bucket", location},
+		} {
+			var output bytes.Buffer
+			require.Equal(t, exitUsage, run(t.Context(), args, &output, &output), "%s", &output)
+			require.Contains(t, output.String(), ": must ")
+			require.NotContains(t, output.String(), "hidden")
+		}
+	}
+}

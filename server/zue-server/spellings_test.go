@@ -51,14 +51,6 @@ func TestSpellingsInArgumentsAndFiles(t *testing.T) {
 		policy, err := parseSync("interval=" + text)
 		return policy.String(), err
 	})
-	spelling.Integer.Check(t, "restore --until", "1500", func(text string) (string, error) {
-		point, err := parsePoint(text, "")
-		return fmt.Sprint(point.BeforeGlobalOffset), err
-	})
-	spelling.Time.Check(t, "restore --until", spelling.Instant.String(), func(text string) (string, error) {
-		point, err := parsePoint(text, "")
-		return point.Time.UTC().String(), err
-	})
 	for _, c := range []struct {
 		kind       spelling.Kind
 		line, want string

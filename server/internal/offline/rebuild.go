@@ -1,4 +1,4 @@
-package main
+package offline
 
 import (
 	"bufio"
@@ -162,7 +162,7 @@ func dirCommand(
 			}
 			r.result.Dir = dirs[len(dirs)-1]
 			r.report = &r.result
-			err = run(r, patientContext(cmd), dirs)
+			err = run(r, location.WithPatience(cmd.Context(), program.Notifier(cmd)), dirs)
 			// If verify has found damage (errProblems), the report is still printed.
 			if r.json && (err == nil || errors.Is(err, errProblems)) {
 				err = cmp.Or(json.NewEncoder(cmd.OutOrStdout()).Encode(r.report), err)
@@ -172,13 +172,6 @@ func dirCommand(
 	}
 	cmd.Flags().BoolVar(&r.json, "json", false, "print the result as JSON, and all other text to standard error")
 	return cmd, r
-}
-
-// patientContext returns the context of a command, with which the buckets that it opens wait for the end of an outage.
-func patientContext(cmd *cobra.Command) context.Context {
-	return location.WithPatience(cmd.Context(), func(message string) {
-		fmt.Fprintf(cmd.ErrOrStderr(), "zue-server: %s\n", message)
-	})
 }
 
 // resolveDirs resolves a command's arguments against the user's working directory. Only the argument that is named
@@ -338,7 +331,7 @@ func (r *rebuilder) confirm(ctx context.Context) error {
 		return nil
 	}
 	if !progress.IsTerminal(r.in) {
-		return valueError{errors.New("nothing was changed: confirm with --yes")}
+		return program.ValueError{Err: errors.New("nothing was changed: confirm with --yes")}
 	}
 	fmt.Fprint(r.out, "Continue? [y/N] ")
 	line, _ := bufio.NewReader(program.Interruptible(ctx, r.in)).ReadString('\n') // without an answer, it is no

@@ -1,4 +1,4 @@
-package main
+package offline
 
 import (
 	"cmp"
@@ -74,9 +74,9 @@ func openLocation(ctx context.Context, argument, name string) (bucket.Bucket, er
 	if !location.IsURL(name) {
 		name = program.FromCaller(name)
 	}
-	b, err := location.Open(ctx, name, defaultFileMode)
+	b, err := location.Open(ctx, name, location.DefaultFileMode)
 	if err != nil {
-		return nil, valueError{fmt.Errorf("%s: %w", argument, err)}
+		return nil, program.ValueError{Err: fmt.Errorf("%s: %w", argument, err)}
 	}
 	return b, nil
 }
@@ -180,7 +180,7 @@ func (r *rebuilder) verifyFiles(ctx context.Context, v *rebuild.Verifier, path s
 	objects, bytes, _ := src.Objects()
 	usesBucket := objects > 0 || len(src.DirectTopics()) > 0
 	if usesBucket && v.Bucket == nil && r.bucket != "" {
-		if v.Bucket, err = location.Open(ctx, r.bucket, defaultFileMode); err != nil {
+		if v.Bucket, err = location.Open(ctx, r.bucket, location.DefaultFileMode); err != nil {
 			return nil, err
 		}
 	}

@@ -1,4 +1,4 @@
-package main
+package offline
 
 import (
 	"encoding/json"
@@ -168,7 +168,7 @@ func TestLeftovers(t *testing.T) {
 	require.Contains(t, fails(t, "leftovers", s.dir, "--from-offset=1000"), "cannot show what the new cluster is missing")
 	require.Contains(t, fails(t, "leftovers", s.dir, "--export", "--topic=typo"), "has no such topic")
 	require.Contains(t, succeeds(t, "restore", s.dir, t.TempDir()), "permissions that were revoked since")
-	require.Contains(t, refused(t, exitUsage, "leftovers", s.dir, "--export", "--topic=__zue_users"), "internal")
+	require.Contains(t, refused(t, "leftovers", s.dir, "--export", "--topic=__zue_users"), "internal")
 
 	text := succeeds(t, "rejoin", s.dir)
 	old, err := filepath.Glob(s.dir + "/old/superseded-*")

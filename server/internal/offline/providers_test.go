@@ -1,4 +1,4 @@
-package main
+package offline
 
 import (
 	"bytes"
@@ -11,6 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/zue-log/zue/internal/location"
 	"github.com/zue-log/zue/server"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/bucket"
@@ -21,7 +22,7 @@ import (
 )
 
 func mustOpen(t *testing.T, url string) bucket.Bucket {
-	b, err := openBucket("bucket", url, defaultFileMode)
+	b, err := location.Open(t.Context(), url, location.DefaultFileMode)
 	require.NoError(t, err)
 	return b
 }

@@ -1,4 +1,4 @@
-package main
+package offline
 
 import (
 	"fmt"
@@ -71,7 +71,7 @@ func TestRestoreOfErasedTopicNeedsConsent(t *testing.T) {
 	require.Contains(t, refusal, `topic "payments" has only 10 records`)
 	require.Contains(t, refusal, "--accept-loss records")
 	require.NoFileExists(t, filepath.Join(target, "state"))
-	require.Contains(t, refused(t, exitUsage, "restore", dir, target, deletion, "--accept-loss=record"),
+	require.Contains(t, refused(t, "restore", dir, target, deletion, "--accept-loss=record"),
 		"must be records or users")
 
 	report := succeeds(t, "restore", dir, target, deletion, "--accept-loss=records", "--json")

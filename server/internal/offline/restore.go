@@ -1,4 +1,4 @@
-package main
+package offline
 
 import (
 	"context"
@@ -10,6 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/replication/rebuild"
@@ -52,7 +53,7 @@ an earlier point, so that nothing that was revoked becomes valid again. After an
 				}
 			}
 			if err != nil {
-				return valueError{err}
+				return program.ValueError{Err: err}
 			}
 			// The log may contain credentials, so other accounts must not be able to read the new files.
 			// The first call only serves to read the current mask.

@@ -1,4 +1,4 @@
-package main
+package offline
 
 import (
 	"cmp"
@@ -101,7 +101,7 @@ func (r *rebuilder) findMissingBundles(ctx context.Context, src *rebuild.Source)
 	if len(src.DirectTopics()) == 0 || r.bucket == "" {
 		return
 	}
-	configured, err := location.Open(ctx, r.bucket, defaultFileMode)
+	configured, err := location.Open(ctx, r.bucket, location.DefaultFileMode)
 	if err == nil {
 		all := repository.WithFallbacks(tieredBuckets(ctx, src, []bucket.Bucket{configured})...)
 		r.missingBundles, err = src.MissingBundles(ctx, all)
@@ -113,7 +113,7 @@ func (r *rebuilder) findMissingBundles(ctx context.Context, src *rebuild.Source)
 
 // listTieredBuckets lists the tiered objects in each part of the named bucket that the cluster of src uses.
 func listTieredBuckets(ctx context.Context, src *rebuild.Source, name string) ([]repository.TieredSizes, error) {
-	configured, err := location.Open(ctx, name, defaultFileMode)
+	configured, err := location.Open(ctx, name, location.DefaultFileMode)
 	if err != nil {
 		return nil, err
 	}

@@ -1,4 +1,4 @@
-package main
+package offline
 
 import (
 	"bytes"
@@ -148,14 +148,6 @@ func copyOf(t *testing.T, dir string) string {
 	to := t.TempDir()
 	require.NoError(t, os.CopyFS(to, os.DirFS(dir)))
 	return to
-}
-
-// fails returns all output of a command that exits with code 1.
-func fails(t *testing.T, args ...string) string {
-	t.Helper()
-	var output bytes.Buffer
-	require.Equal(t, exitFailed, run(t.Context(), args, &output, &output), "%s", &output)
-	return output.String()
 }
 
 // revocations is a stopped server that has deleted the topic "orders", and then revoked credentials and permissions.

@@ -1,4 +1,4 @@
-package main
+package offline
 
 import (
 	"errors"
@@ -13,7 +13,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/zue-log/zue/internal/location"
 	"github.com/zue-log/zue/replication"
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
@@ -50,10 +49,6 @@ func TestBucketAfterPromotion(t *testing.T) {
 			"Never delete the folders cluster-*")
 		require.Contains(t, fails(t, "verify", top), " is in "+folder+"; use that one")
 		require.Contains(t, succeeds(t, "verify", top, "--json", "--replaced-cluster"), `"location":"`+folder+`"`)
-		var out strings.Builder
-		small := location.CheckOptions{LargeBytes: 100, ListedObjects: 3}
-		require.NoError(t, printBucketCheck(t.Context(), &out, bucket.Dir{Path: top}, small))
-		require.Contains(t, out.String(), " is in "+folder+".")
 	})
 
 	t.Run("the replaced cluster's log", func(t *testing.T) {

@@ -1,4 +1,4 @@
-package main
+package offline
 
 import (
 	"bytes"
@@ -9,6 +9,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/zue-log/zue/internal/program"
 )
 
 // startWithRecords starts a server with three records.
@@ -50,19 +52,11 @@ func TestVerify(t *testing.T) {
 	for path, want := range map[string]string{
 		archive: "the log is damaged", filepath.Join(dir, "missing"): "no such file", t.TempDir(): "incomplete",
 	} {
-		_, stderr := verify(exitFailed, path)
+		_, stderr := verify(program.ExitFailed, path)
 		require.Contains(t, stderr, want)
 	}
-	require.Contains(t, refused(t, exitUsage, "verify"), "missing: <backup>")
-	require.Contains(t, refused(t, exitUsage, "verify", "a", "b"), "too many arguments")
-}
-
-// succeeds returns the output of a command.
-func succeeds(t *testing.T, args ...string) string {
-	t.Helper()
-	var stdout, stderr bytes.Buffer
-	require.Zero(t, run(t.Context(), args, &stdout, &stderr), "%s", &stderr)
-	return stdout.String()
+	require.Contains(t, refused(t, "verify"), "missing: <backup>")
+	require.Contains(t, refused(t, "verify", "a", "b"), "too many arguments")
 }
 
 func TestRestoreFromDirectory(t *testing.T) {
@@ -105,29 +99,6 @@ func TestRestoreFromDirectory(t *testing.T) {
 	succeeds(t, "verify", third)
 	require.NoError(t, os.Remove(second)) // as the guide says
 	succeeds(t, "verify", dir)
-}
-
-func TestSecretInLocationIsNotPrinted(t *testing.T) {
-	for _, location := range []string{
-		"s3://key:hidden@name/prefix",
-		"s3://key:hid/hidden@name",
-		"s3://name?key=hidden",
-		"https://hidden",
-		"file://hidden/dir",
-		"s3://key:hidden",
-	} {
-		for _, args := range [][]string{
-			{"verify", "backup", "--bucket", location}, {"verify", "backup", "--former-bucket", location},
-			{"verify", location}, {"restore", location, t.TempDir()}, {"restore", "backup", location}, {"0", t.TempDir(), "--bucket", location},
-			{"0", t.TempDir(), "--bucket", location, "--bucket-keep", "0s"},
-			{"0", t.TempDir(), "--bucket", "file://" + t.TempDir(), "--former-bucket", location},
-		} {
-			var output bytes.Buffer
-			require.Equal(t, exitUsage, run(t.Context(), args, &output, &output), "%s", &output)
-			require.Contains(t, output.String(), ": must ")
-			require.NotContains(t, output.String(), "hidden")
-		}
-	}
 }
 
 // Two copies of a data directory have uploaded to one prefix before either has noticed the other.

@@ -1,4 +1,4 @@
-package main
+package offline
 
 import (
 	"bytes"
@@ -64,11 +64,10 @@ func TestCopyOfRunningServer(t *testing.T) {
 			text := fails(t, "salvage", mixed, "--yes")
 			require.Contains(t, text, "--accept-loss consistency")
 			require.NotContains(t, text, "- none")
-			for _, args := range [][]string{
-				{"verify", mixed}, {"restore", mixed, t.TempDir()}, {"--listen", "127.0.0.1", "0", mixed},
-			} {
+			for _, args := range [][]string{{"verify", mixed}, {"restore", mixed, t.TempDir()}} {
 				require.Contains(t, fails(t, args...), c.refusal, args)
 			}
+			require.ErrorContains(t, startError(t, mixed), c.refusal)
 			succeeds(t, "salvage", mixed, "--yes", "--accept-loss=consistency")
 			_, err = startIn(t, mixed, "").Topic(t.Context(), "orders")
 			require.NoError(t, err)
@@ -86,7 +85,7 @@ func TestMissingStateFile(t *testing.T) {
 	require.NoError(t, err)
 	_, err = log.Append(storage.Record{Value: []byte("v")})
 	require.NoError(t, errors.Join(err, log.Close(), os.Remove(state)))
-	require.Contains(t, fails(t, "--listen", "127.0.0.1", "0", dir), "has lost its state file")
+	require.ErrorContains(t, startError(t, dir), "has lost its state file")
 	require.NoFileExists(t, state)
 	succeeds(t, "salvage", dir, "--yes") // the library's log has no watermarks
 	startIn(t, dir, "").stop()
@@ -96,7 +95,7 @@ func TestMissingStateFile(t *testing.T) {
 	log, err = storage.Open(dir, storage.Options{AdoptSegments: true})
 	require.NoError(t, err)
 	require.NoError(t, log.Close())
-	require.Contains(t, fails(t, "--listen", "127.0.0.1", "0", dir), "has lost its state file")
+	require.ErrorContains(t, startError(t, dir), "has lost its state file")
 	require.Contains(t, fails(t, "recover", dir, "--yes"), "zue-server salvage")
 	require.Contains(t, fails(t, "salvage", dir, "--yes"), "second cluster")
 	succeeds(t, "salvage", dir, "--yes", "--accept-loss=consistency")

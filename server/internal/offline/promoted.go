@@ -1,4 +1,4 @@
-package main
+package offline
 
 import (
 	"context"
@@ -19,16 +19,6 @@ import (
 // A promoted cluster keeps its --bucket, but uses the folder cluster-<id> in it, while the backup of the replaced
 // cluster stays at the top. This file keeps the offline commands from confusing the two. See docs/internals/standby.md.
 
-// findSuccession returns the cluster that has replaced the one whose backup is in b, or nil.
-func findSuccession(ctx context.Context, b bucket.Bucket) (*repository.Succession, error) {
-	open := func(name string) (bucket.Bucket, error) { return location.Open(ctx, name, defaultFileMode) }
-	succession, err := repository.FindSuccession(ctx, b, open)
-	if err != nil {
-		return nil, fmt.Errorf("check whether a promoted standby has replaced the cluster of %s: %w", b, err)
-	}
-	return succession, nil
-}
-
 // addReplacedFlag adds --replaced-cluster.
 func (r *rebuilder) addReplacedFlag(cmd *cobra.Command) {
 	cmd.Flags().BoolVar(&r.replacedCluster, "replaced-cluster", false,
@@ -39,7 +29,7 @@ func (r *rebuilder) addReplacedFlag(cmd *cobra.Command) {
 // copied the value of --bucket. A restore would then be months out of date, and a nightly verify would check the wrong
 // backup.
 func (r *rebuilder) refuseReplaced(ctx context.Context, b bucket.Bucket) (err error) {
-	r.result.Replaced, err = findSuccession(ctx, b)
+	r.result.Replaced, err = location.FindSuccession(ctx, b)
 	switch {
 	case err != nil && r.replacedCluster:
 		r.warn(err.Error())
@@ -62,7 +52,8 @@ func (r *rebuilder) refuseReplaced(ctx context.Context, b bucket.Bucket) (err er
 func tieredBuckets(ctx context.Context, src *rebuild.Source, named []bucket.Bucket) []bucket.Bucket {
 	own := upload.RepositoryOf(named[0], src.Cluster)
 	configured := repository.ConfiguredLocation(own.String(), repository.Cluster(src.Cluster))
-	if top, err := location.Open(ctx, configured, defaultFileMode); err == nil { // it fails only for a mistyped name
+	// Open fails only for a mistyped name.
+	if top, err := location.Open(ctx, configured, location.DefaultFileMode); err == nil {
 		named = append(slices.Clone(named), top)
 	}
 	all := []bucket.Bucket{own}
@@ -85,7 +76,7 @@ func tieredBuckets(ctx context.Context, src *rebuild.Source, named []bucket.Buck
 
 // backupURL returns the location of the continuous backup of a cluster, given its --bucket, or "" if that is "".
 func backupURL(ctx context.Context, configured string, clusterID uint64) string {
-	b, err := location.Open(ctx, configured, defaultFileMode)
+	b, err := location.Open(ctx, configured, location.DefaultFileMode)
 	if configured == "" || err != nil {
 		return bucketURL(configured)
 	}
