@@ -12,6 +12,7 @@ import (
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/replication"
 	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/replication/claim"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/replication/upload"
 	"github.com/zue-log/zue/server/internal/limit"
@@ -53,7 +54,7 @@ func (m *Member) checkBucket() error {
 		if err := m.checkAccess(ctx, id); err != nil || !canCheckOwner {
 			return err
 		}
-		if err := repository.CheckOwner(ctx, upload.RepositoryOf(b, id), repository.Cluster(id)); err != nil || id == 0 {
+		if err := repository.CheckOwner(ctx, claim.RepositoryOf(b, id), repository.Cluster(id)); err != nil || id == 0 {
 			return err
 		}
 		return m.checkNotReplaced(ctx, id)
@@ -107,7 +108,7 @@ func (m *Member) checkAccess(ctx context.Context, clusterID uint64) error {
 		// A bucket is acquired once a cluster has reserved it for its backups.
 		acquired, err := repository.IsAcquired(ctx, o.Bucket)
 		if !acquired && err == nil && core.IsPromoted(clusterID) { // the bucket may have been lost with the first site
-			acquired, err = repository.IsAcquired(ctx, upload.RepositoryOf(o.Bucket, clusterID))
+			acquired, err = repository.IsAcquired(ctx, claim.RepositoryOf(o.Bucket, clusterID))
 		}
 		if !acquired {
 			return cmp.Or(err, errEmptyBucket)

@@ -10,9 +10,9 @@ import (
 
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/replication/claim"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/replication/rebuild"
-	"github.com/zue-log/zue/replication/upload"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/cluster"
 	"github.com/zue-log/zue/server/internal/errcode"
@@ -162,7 +162,7 @@ func (in *instance) checkBucketAllowsTakeover(st *core.Status, kept core.Complet
 	// A bucket that does not respond is no objection, so all other errors are ignored.
 	var objection error
 	err := withTimeout(promotionBucketTimeout, func(ctx context.Context) error {
-		if replaced, ok := errors.AsType[*upload.ReplacedError](upload.CheckNotReplaced(ctx, b, st.Cluster)); ok {
+		if replaced, ok := errors.AsType[*claim.ReplacedError](claim.CheckNotReplaced(ctx, b, st.Cluster)); ok {
 			objection = fmt.Errorf("another standby was promoted to cluster %016x: add this node to that cluster; "+
 				"if it is gone for good, delete the object %s", replaced.Cluster, replaced.Mark)
 			return nil
@@ -170,7 +170,7 @@ func (in *instance) checkBucketAllowsTakeover(st *core.Status, kept core.Complet
 		if force {
 			return nil
 		}
-		backup := upload.RepositoryOf(b, st.Cluster)
+		backup := claim.RepositoryOf(b, st.Cluster)
 		owned, err := repository.IsAcquiredBy(ctx, backup, repository.Cluster(st.Cluster))
 		if err != nil {
 			return err
@@ -281,8 +281,8 @@ func (in *instance) pruneKeptLogs() {
 // checkNotReplaced refuses to start a node whose bucket says that a promoted standby has replaced its cluster.
 // Otherwise the node could accept appends until it has looked at the bucket again.
 func (m *Member) checkNotReplaced(ctx context.Context, clusterID uint64) error {
-	err := upload.CheckNotReplaced(ctx, m.opts.Backup.Bucket, clusterID)
-	if replaced, ok := errors.AsType[*upload.ReplacedError](err); ok {
+	err := claim.CheckNotReplaced(ctx, m.opts.Backup.Bucket, clusterID)
+	if replaced, ok := errors.AsType[*claim.ReplacedError](err); ok {
 		return cluster.RefuseReplaced(m.opts.Dir, m.opts.Self, replaced.Promotion)
 	}
 	return err

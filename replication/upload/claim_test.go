@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/replication/claim"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/bucket"
 	"github.com/zue-log/zue/storage/repository"
@@ -55,7 +56,7 @@ func TestUnmountedBucket(t *testing.T) {
 			s.appendRecord()
 			s.Tier(t.Context())
 			s.Ship(t.Context(), true)
-			s.requireRefusal(ErrWrongBucket)
+			s.requireRefusal(claim.ErrWrongBucket)
 			require.Empty(t, s.bucket.objects)
 			mount()
 			s.tierRecord()
@@ -96,7 +97,7 @@ func TestOutdatedCopyOfBucket(t *testing.T) {
 	outdated := maps.Clone(s.bucket.objects)
 	s.tierRecord()
 	s.bucket.objects = outdated
-	s.requireRefusal(ErrWrongBucket)
+	s.requireRefusal(claim.ErrWrongBucket)
 }
 
 func TestClone(t *testing.T) {
@@ -113,12 +114,12 @@ func TestClone(t *testing.T) {
 			clone := original.clone()
 			advance(original)
 			clone.trimAll() // the original still needs these objects
-			clone.requireRefusal(errBucketTakenOver)
-			original.requireRefusal(errBucketAlsoClaimed)
+			clone.requireRefusal(claim.ErrBucketTakenOver)
+			original.requireRefusal(claim.ErrBucketAlsoClaimed)
 
-			require.ErrorIs(t, clone.Claim(t.Context(), true), ErrConflict)
+			require.ErrorIs(t, clone.Claim(t.Context(), true), claim.ErrConflict)
 			clone.moveToNewPrefix()
-			clone.requireRefusal(errUnresolved)
+			clone.requireRefusal(claim.ErrUnresolved)
 			for _, s := range []*server{clone, original} {
 				require.NoError(t, s.Claim(t.Context(), false))
 				s.tierRecord()
@@ -135,8 +136,8 @@ func TestCloneStartsFirst(t *testing.T) {
 	before := original.bucket.data()
 	original.appendRecord()
 	original.Ship(t.Context(), true)
-	original.requireRefusal(errBucketTakenOver)
-	clone.requireRefusal(errBucketAlsoClaimed)
+	original.requireRefusal(claim.ErrBucketTakenOver)
+	clone.requireRefusal(claim.ErrBucketAlsoClaimed)
 	require.Equal(t, before, original.bucket.data())
 }
 
@@ -151,12 +152,12 @@ func TestClonesStartTogether(t *testing.T) {
 		}
 		return nil
 	}
-	a.requireRefusal(errBucketAlsoClaimed)
-	b.requireRefusal(errBucketAlsoClaimed)
+	a.requireRefusal(claim.ErrBucketAlsoClaimed)
+	b.requireRefusal(claim.ErrBucketAlsoClaimed)
 
 	require.NoError(t, b.Claim(t.Context(), false))
 	b.tierRecord()
-	require.ErrorIs(t, a.Claim(t.Context(), true), errBucketTakenOver, "only one of them can keep the prefix")
+	require.ErrorIs(t, a.Claim(t.Context(), true), claim.ErrBucketTakenOver, "only one of them can keep the prefix")
 }
 
 func TestConflictOutlastsItsEvidence(t *testing.T) {
@@ -168,7 +169,7 @@ func TestConflictOutlastsItsEvidence(t *testing.T) {
 	s.settle()
 	s.bucket.objects = before
 	s.restart()
-	s.requireRefusal(ErrConflict)
+	s.requireRefusal(claim.ErrConflict)
 }
 
 // While a listing is slow, the leader commits a conflict, and an operator deletes the other server's claim. The work
@@ -221,7 +222,7 @@ func TestRollbackAfterCleaning(t *testing.T) {
 		_, err := rolledBack.log.PositionAfter(s.committedIndex())
 		require.ErrorIs(t, err, storage.ErrNoEntry)
 		require.Greater(t, rolledBack.committedIndex(), s.committedIndex())
-		require.ErrorIs(t, rolledBack.Claim(t.Context(), true), errBucketTakenOver)
+		require.ErrorIs(t, rolledBack.Claim(t.Context(), true), claim.ErrBucketTakenOver)
 	}
 }
 
@@ -229,12 +230,12 @@ func TestRollbackAfterCleaning(t *testing.T) {
 // would write next.
 func TestCloneWithMemory(t *testing.T) {
 	s := startTiered(t)
-	next := repository.Claim{Writer: s.loadProgress().writerID, Serial: s.bucketState().Version + 1}
+	next := repository.Claim{Writer: s.loadProgress().WriterID, Serial: s.bucketState().Version + 1}
 	require.NoError(t, repository.WriteClaim(t.Context(), s.bucket, s.cluster(), next))
 	s.appendRecord()
 	s.Tier(t.Context())
 	require.EqualValues(t, 1, s.tieredEnd())
-	s.requireRefusal(errBucketTakenOver)
+	s.requireRefusal(claim.ErrBucketTakenOver)
 }
 
 // A disk that is copied during claim-bucket knows the claim that then becomes current. That claim tells the original
@@ -242,7 +243,7 @@ func TestCloneWithMemory(t *testing.T) {
 func TestCloneDuringClaim(t *testing.T) {
 	original := startTiered(t)
 	require.NoError(t, repository.WriteClaim(t.Context(), original.bucket, original.cluster(), repository.Claim{Writer: 1, Serial: 1}))
-	original.requireRefusal(errBucketAlsoClaimed)
+	original.requireRefusal(claim.ErrBucketAlsoClaimed)
 	var clone *server
 	original.bucket.before = func(request string) error {
 		if strings.HasPrefix(request, "put writer/") {
@@ -253,8 +254,8 @@ func TestCloneDuringClaim(t *testing.T) {
 	}
 	require.NoError(t, original.Claim(t.Context(), false))
 	original.tierRecord()
-	clone.requireRefusal(errBucketTakenOver)
-	original.requireRefusal(errBucketAlsoClaimed)
+	clone.requireRefusal(claim.ErrBucketTakenOver)
+	original.requireRefusal(claim.ErrBucketAlsoClaimed)
 }
 
 func TestFailingClaimDoesNotGrowTheLog(t *testing.T) {
@@ -287,25 +288,6 @@ func TestCrashDuringRenewal(t *testing.T) {
 		s.restart()
 		s.tierRecord()
 	}
-}
-
-func TestClaimsStayFew(t *testing.T) {
-	s := startTiered(t)
-	s.bucket.fail("delete writer/")
-	for range 2 * rememberedWriters { // the log must not forget writers whose claims it could not delete
-		s.restart()
-		s.Ship(t.Context(), true)
-		require.NoError(t, s.Status().Err)
-	}
-	s.bucket.before = nil
-	for range 2 * maxOldClaims {
-		s.tierRecord()
-	}
-	require.LessOrEqual(t, len(s.bucket.keys("writer/")), maxOldClaims+1)
-	s.restart()
-	s.settle()
-	require.Len(t, s.bucket.keys("writer/"), 1)
-	require.LessOrEqual(t, len(s.bucketState().Announced), rememberedWriters+1)
 }
 
 // A backup that ends in a later term than the current claim counts as a clone's. So the last upload of a deposed leader

@@ -10,6 +10,7 @@ import (
 	"slices"
 
 	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/replication/claim"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/replication/planted"
 	"github.com/zue-log/zue/storage/repository"
@@ -36,7 +37,7 @@ func (u *Uploader) reconcileObjects(ctx context.Context, p progress) error {
 	if err != nil {
 		return err
 	}
-	if err := u.checkBucketOwnership(ctx, p.leaderIdentity); err != nil {
+	if err := u.claims.Check(ctx, p.Leader); err != nil {
 		return err
 	}
 	if err := u.findAbsent(listed); err != nil {
@@ -66,7 +67,7 @@ func (u *Uploader) collectGarbage(
 	earliestRestorableIndex := p.window.earliestIndex
 	// Spare the objects that may still be added to the catalog: a later leader's, and our own pending uploads.
 	candidates = slices.DeleteFunc(candidates, func(id repository.TieredID) bool {
-		return id.Term > tiering.term || tiering.pending.has(id)
+		return id.Term > tiering.Term || tiering.pending.has(id)
 	})
 	// Append no entry if there is nothing to delete.
 	const anyIndex = 0 // it does not matter how much of the log the catalog has applied
@@ -87,17 +88,17 @@ func (u *Uploader) collectGarbage(
 	if err != nil {
 		return err
 	}
-	return u.deleteObjects(ctx, p.leaderIdentity, listed, orphans)
+	return u.deleteObjects(ctx, p.Leader, listed, orphans)
 }
 
 // deleteObjects deletes tiered objects after verifying that this cluster is still the bucket's only writer.
 func (u *Uploader) deleteObjects(
-	ctx context.Context, leader leaderIdentity, listed repository.TieredSizes, ids []repository.TieredID,
+	ctx context.Context, leader claim.Leader, listed repository.TieredSizes, ids []repository.TieredID,
 ) error {
 	if len(ids) == 0 {
 		return nil
 	}
-	if err := u.checkBucketOwnership(ctx, leader); err != nil {
+	if err := u.claims.Check(ctx, leader); err != nil {
 		return err
 	}
 	if err := repository.DeleteTiered(ctx, u.bucket(), ids); err != nil {
@@ -207,13 +208,13 @@ func (u *Uploader) copyFromFormerBuckets(ctx context.Context) (bool, error) {
 	if !tiering.bucketShared {
 		return u.majoritySeesClaim(ctx)
 	}
-	if err := u.checkBucketStillClaimed(ctx, tiering.leaderIdentity); err != nil {
+	if err := u.claims.CheckStillClaimed(ctx, tiering.Leader); err != nil {
 		return false, err
 	}
 	next := tiering.toCopy[:min(len(tiering.toCopy), u.opts.Parallel)]
 	errs := u.runParallel(len(next), func(i int) error { return u.copyObject(ctx, &next[i].Tiered) })
 	// Look for the claim again, and then for the copies: the bucket may have been without its volume for a while.
-	if err := u.checkBucketStillClaimed(ctx, tiering.leaderIdentity); err != nil {
+	if err := u.claims.CheckStillClaimed(ctx, tiering.Leader); err != nil {
 		return false, err
 	}
 	tiering.toCopy = tiering.toCopy[len(next):]

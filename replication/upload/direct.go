@@ -147,7 +147,7 @@ func (u *Uploader) AdmitBundles(ctx context.Context, process uint64, bundles []b
 // checkMayAdmit returns an error unless this leader owns the bucket, and a majority of the voters shares it.
 func (u *Uploader) checkMayAdmit(ctx context.Context) error {
 	u.mu.Lock()
-	owned := u.progress.ownsBucket && u.progress.term == u.opts.Node.Term()
+	owned := u.progress.ownsBucket && u.progress.Term == u.opts.Node.Term()
 	problem := u.failures[shipping]
 	u.mu.Unlock()
 	if !owned {
@@ -174,7 +174,7 @@ func (u *Uploader) checkMayAdmit(ctx context.Context) error {
 
 // findBundle checks that the leader's bucket is still the right one, and then that it has a bundle.
 func (u *Uploader) findBundle(ctx context.Context, id batch.BundleID) error {
-	if err := u.checkBucketStillClaimed(ctx, u.loadProgress().leaderIdentity); err != nil {
+	if err := u.claims.CheckStillClaimed(ctx, u.loadProgress().Leader); err != nil {
 		return err
 	}
 	err := repository.CheckBundle(ctx, u.bucket(), id)
@@ -216,7 +216,7 @@ func (u *Uploader) raiseGenerationIfDue(ctx context.Context) error {
 	if !due {
 		return nil
 	}
-	if err := u.opts.Node.Append(ctx, core.NewControl(catalog.RaiseGeneration(u.tierer.term))); err != nil {
+	if err := u.opts.Node.Append(ctx, core.NewControl(catalog.RaiseGeneration(u.tierer.Term))); err != nil {
 		return err
 	}
 	oldest := catalog.OldestAccepted(u.opts.Node.Catalog().Objects().Generation().Current)
@@ -307,7 +307,7 @@ func (u *Uploader) deleteFolders(ctx context.Context, p progress) error {
 		return err
 	}
 	for _, folder := range slices.DeleteFunc(folders, p.needsFolder) {
-		if err := u.checkBucketOwnership(ctx, p.leaderIdentity); err != nil {
+		if err := u.claims.Check(ctx, p.Leader); err != nil {
 			return err
 		}
 		if err := folder.Delete(ctx, u.bucket()); err != nil {

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/replication/claim"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/replication/partition"
 	"github.com/zue-log/zue/replication/planted"
@@ -139,7 +140,7 @@ func (u *Uploader) setIncomplete(ctx context.Context, incomplete bool) error {
 	if u.opts.Node.Catalog().Objects().Generation().Incomplete == incomplete {
 		return nil
 	}
-	return u.opts.Node.Append(ctx, core.NewControl(catalog.SetIncomplete(u.tierer.term, incomplete)))
+	return u.opts.Node.Append(ctx, core.NewControl(catalog.SetIncomplete(u.tierer.Term, incomplete)))
 }
 
 // fillGaps does the next step towards a bucket that has all bundles, and reports whether there is more to do.
@@ -209,7 +210,7 @@ func (u *Uploader) lookForMissing(ctx context.Context) (more bool, _ error) {
 // findGaps compares all live stubs with the cluster's own bucket. It returns the folders that are missing a bundle, and
 // the first gap.
 func (u *Uploader) findGaps(ctx context.Context) (folders []repository.Folder, first *gap, err error) {
-	c := u.newComparison(u.tierer.leaderIdentity)
+	c := u.newComparison(u.tierer.Leader)
 	for _, t := range u.opts.Node.Catalog().Objects().DirectTopics().Topics {
 		if err := c.run(ctx, t); err != nil {
 			return nil, nil, err
@@ -226,7 +227,7 @@ func (u *Uploader) findGaps(ctx context.Context) (folders []repository.Folder, f
 // at a time, so that it needs the listings of only two folders at once.
 type comparison struct {
 	*Uploader
-	leader leaderIdentity
+	leader claim.Leader
 	// A listing does not show damage, so the comparison reads the batches of the suspects, or else of all bundles.
 	suspects map[batch.BundleID]bool
 	readsAll bool
@@ -241,7 +242,7 @@ type comparison struct {
 	lostBundles      map[batch.BundleID]batch.Stub // if not nil, it gets one gap of each bundle
 }
 
-func (u *Uploader) newComparison(leader leaderIdentity) *comparison {
+func (u *Uploader) newComparison(leader claim.Leader) *comparison {
 	return &comparison{
 		Uploader: u, leader: leader, suspects: u.suspicion.suspects(), suspectsWithGaps: map[batch.BundleID]bool{},
 	}
@@ -301,17 +302,17 @@ func (c *comparison) list(ctx context.Context, folder repository.Folder) error {
 	return c.checkClaim(ctx)
 }
 
-// checkClaim is like checkBucketStillClaimed, but also fails if the claim is missing at first and then returns.
+// checkClaim is like [claim.Guard.CheckStillClaimed], but also fails if the claim is missing at first and then returns.
 func (c *comparison) checkClaim(ctx context.Context) error {
-	claim := c.bucketState().Current
-	found, err := repository.Exists(ctx, c.bucket(), claim.Key(c.leader.cluster))
+	current := c.bucketState().Current
+	found, err := repository.Exists(ctx, c.bucket(), current.Key(c.leader.Cluster))
 	if found || err != nil {
 		return err
 	}
-	if c.bucketState().Current != claim { // the leader has just renewed it
+	if c.bucketState().Current != current { // the leader has just renewed it
 		return c.checkClaim(ctx)
 	}
-	return cmp.Or(c.checkBucketOwnership(ctx, c.leader), errors.New("the cluster's claim was missing for a moment"))
+	return cmp.Or(c.claims.Check(ctx, c.leader), errors.New("the cluster's claim was missing for a moment"))
 }
 
 // check notes a gap if the bucket does not have the batch of a stub in the partition with this index.
@@ -360,7 +361,7 @@ func (u *Uploader) copyFolder(ctx context.Context) (bool, error) {
 	if !tiering.bucketShared {
 		return u.majoritySeesClaim(ctx)
 	}
-	if err := u.checkBucketStillClaimed(ctx, tiering.leaderIdentity); err != nil {
+	if err := u.claims.CheckStillClaimed(ctx, tiering.Leader); err != nil {
 		return false, err
 	}
 	pace := func(bytes int) { u.opts.Tier.Pace(ctx, bytes) }

@@ -10,6 +10,7 @@ import (
 	"sync"
 
 	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/replication/claim"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/storage/batch"
 	"github.com/zue-log/zue/storage/bucket"
@@ -106,7 +107,7 @@ func (u *Uploader) AcceptLoss(ctx context.Context, r LossRequest) (*repository.L
 	if err := u.checkMayAcceptLoss(ctx, p); err != nil {
 		return nil, err
 	}
-	c := u.newComparison(p.leaderIdentity)
+	c := u.newComparison(p.Leader)
 	c.readsAll, c.lostBundles = r.ReadAll, map[batch.BundleID]batch.Stub{}
 	if err := c.run(ctx, r.Topic); err != nil {
 		return nil, err
@@ -150,11 +151,11 @@ func (u *Uploader) checkMayAcceptLoss(ctx context.Context, p progress) error {
 	if err := u.opts.Node.Catalog().Level().Require(catalog.SafeDefaultsLevel, "accepting a loss"); err != nil {
 		return err
 	}
-	if !p.ownsBucket || p.term != u.opts.Node.Term() {
+	if !p.ownsBucket || p.Term != u.opts.Node.Term() {
 		return fmt.Errorf("the leader cannot tell what is lost: %w",
 			cmp.Or(u.Status().Err, errors.New("it is examining the bucket, so retry")))
 	}
-	if err := u.checkBucketOwnership(ctx, p.leaderIdentity); err != nil {
+	if err := u.claims.Check(ctx, p.Leader); err != nil {
 		return fmt.Errorf("the leader cannot tell what is lost: %w", err)
 	}
 	if p.direct.FoldersToCopy > 0 {
@@ -175,7 +176,7 @@ func (u *Uploader) checkMayAcceptLoss(ctx context.Context, p progress) error {
 func (u *Uploader) checkHasBackup(ctx context.Context, configured bucket.Bucket) error {
 	places := []bucket.Bucket{configured}
 	for _, p := range u.opts.Node.Catalog().Lineage().Promotions {
-		places = append(places, RepositoryOf(configured, p.Cluster))
+		places = append(places, claim.RepositoryOf(configured, p.Cluster))
 	}
 	for _, b := range places {
 		if acquired, err := repository.IsAcquired(ctx, b); acquired || err != nil {

@@ -7,6 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/zue-log/zue/replication/claim"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/replication/partition"
 	"github.com/zue-log/zue/replication/rebuild"
@@ -175,7 +176,7 @@ func TestLossIsAcceptedOnlyIfAllBucketsAreThere(t *testing.T) {
 	former.before = nil
 
 	mount = s.bucket.unmount()
-	requireRefusal(ErrWrongBucket.Error())
+	requireRefusal(claim.ErrWrongBucket.Error())
 	mount()
 	requireRefusal("cannot tell what is lost")
 	s.settle()

@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/replication/claim"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/storage/batch"
 	"github.com/zue-log/zue/storage/bucket"
@@ -224,7 +225,7 @@ func TestDirectWritesResumeSoonAfterTheVolumeReturns(t *testing.T) {
 	require.NoError(t, s.appendStub(s.uploadBundle()))
 	mount := s.bucket.unmount()
 	s.runInSteps(25*time.Second, time.Second)
-	require.ErrorIs(t, s.Status().Err, ErrWrongBucket)
+	require.ErrorIs(t, s.Status().Err, claim.ErrWrongBucket)
 	mount()
 	s.runInSteps(3*time.Second, time.Second)
 	require.NoError(t, s.appendStub(s.uploadBundle()))

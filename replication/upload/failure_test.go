@@ -12,6 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/zue-log/zue/replication/claim"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/storage/repository"
 )
@@ -94,7 +95,7 @@ func TestRivalJustBeforeDeletion(t *testing.T) {
 		return repository.WriteClaim(t.Context(), s.bucket, s.cluster(), repository.Claim{Writer: 1, Serial: 1})
 	}
 	s.settle()
-	require.ErrorIs(t, s.Status().Err, ErrConflict)
+	require.ErrorIs(t, s.Status().Err, claim.ErrConflict)
 	require.Contains(t, s.bucket.objects, garbage)
 }
 

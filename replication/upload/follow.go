@@ -58,7 +58,7 @@ func (u *Uploader) checkBucketAsFollower(ctx context.Context) {
 // findClaim lets a follower check that it uses the same bucket as the leader. It reports whether its bucket has the two
 // objects that the leader has named in the log: the leader's claim (ownership marker), and the newest tiered object.
 func (u *Uploader) findClaim(ctx context.Context, state catalog.BucketState) (bool, error) {
-	if err := u.checkNotReplaced(ctx, u.cluster()); err != nil {
+	if err := u.claims.CheckNotReplaced(ctx, u.cluster()); err != nil {
 		return false, err
 	}
 	found, err := repository.Exists(ctx, u.bucket(), state.Current.Key(u.cluster()))

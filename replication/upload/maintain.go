@@ -74,13 +74,13 @@ func (u *Uploader) Maintain(ctx context.Context) {
 	m := &u.maintainer
 	p := u.loadProgress()
 	// Wait until the task that uploads the log has verified, in this term, that the bucket belongs to this cluster.
-	if !p.ownsBucket || p.term != u.opts.Node.Term() {
+	if !p.ownsBucket || p.Term != u.opts.Node.Term() {
 		m.listing = nil
 		return
 	}
-	if m.term != p.term {
+	if m.term != p.Term {
 		*m = maintainer{
-			term:          p.term,
+			term:          p.Term,
 			electedAt:     u.opts.Now(),
 			baseBackupAt:  u.opts.Now(),
 			appendedBytes: u.opts.Log.Metrics().Bytes,
@@ -148,7 +148,7 @@ func (u *Uploader) listAndRotateBackups(ctx context.Context, p progress, listing
 	u.publishListing(listing)
 	// Pass the listing on to the tasks that collect garbage and check for damage.
 	toScrub := &scrubList{objects: listing.DataObjects(), damagedKeys: damagedKeys, time: now}
-	u.updateInTerm(p.term, func(p *progress) {
+	u.updateInTerm(p.Term, func(p *progress) {
 		p.listingCount++
 		p.window = window
 		p.oldestBackupEndIndex = oldestBackupEndIndex(listing)
@@ -190,7 +190,7 @@ func (u *Uploader) prune(ctx context.Context, now time.Time) (restoreWindow, err
 func (u *Uploader) writeBaseIfDue(ctx context.Context, now time.Time, listingInterval time.Duration) error {
 	listing := u.maintainer.listing
 	p := u.loadProgress()
-	if p.term != u.maintainer.term {
+	if p.Term != u.maintainer.term {
 		return core.ErrNotLeader
 	}
 	if p.backupHasGap() || len(listing.BaseBackups) == 0 || listing.Interrupted() {
@@ -219,25 +219,25 @@ func (u *Uploader) listBucket(ctx context.Context, p progress) (repository.Damag
 		return nil, err
 	}
 	listing.AvoidDamaged(markers)
-	if err := u.checkBucketOwnership(ctx, p.leaderIdentity); err != nil {
+	if err := u.claims.Check(ctx, p.Leader); err != nil {
 		return nil, err
 	}
 	// The caller deletes listed objects that no backup uses. If this node has been deposed, those could belong to the
 	// new leader's unfinished base backup. So confirm the leadership; only a test's deliberate bug skips this.
 	if !planted.Bug("deposed leader prunes") {
-		if err := u.confirmLeadership(ctx, p.term); err != nil {
+		if err := u.claims.ConfirmLeadership(ctx, p.Term); err != nil {
 			return nil, err
 		}
 	}
 	end := restorableEndOf(listing)
-	err = listing.CheckOwner(p.cluster)
+	err = listing.CheckOwner(p.Cluster)
 	if err == nil {
 		// Only the error matters. It says whether the backup comes from a diverged copy of this log.
 		_, err = u.logHasPosition(end)
 	}
 	if isBucketUnusable(err) {
 		// Only an operator can resolve this error, so pause all uploads and deletions.
-		u.suspend(p.term)
+		u.suspend(p.Term)
 	}
 	if err != nil {
 		return nil, err
@@ -249,13 +249,13 @@ func (u *Uploader) listBucket(ctx context.Context, p progress) (repository.Damag
 	if lostObjects && !p.backupHasGap() {
 		u.opts.Logger.Error("the bucket has lost objects, so it needs a new base backup",
 			"bucket", u.bucket().String(), "err", errors.Join(listing.Problems()...))
-		u.updateInTerm(p.term, (*progress).beginGap)
+		u.updateInTerm(p.Term, (*progress).beginGap)
 	}
 	u.maintainer.listing = listing
 	u.maintainer.listedAt = u.opts.Now()
 	// Rewrite the head object, which records how far the backup reaches, if it is lost or damaged.
 	if !listing.HasHead() {
-		return markers, repository.WriteHead(ctx, u.bucket(), p.cluster, p.restorableEnd)
+		return markers, repository.WriteHead(ctx, u.bucket(), p.Cluster, p.restorableEnd)
 	}
 	return markers, nil
 }
@@ -263,7 +263,7 @@ func (u *Uploader) listBucket(ctx context.Context, p progress) (repository.Damag
 // updateInTerm applies change to u.progress under the lock, unless the uploader has moved on to another term.
 func (u *Uploader) updateInTerm(term uint64, change func(p *progress)) {
 	u.updateProgress(func(p *progress) {
-		if p.term == term {
+		if p.Term == term {
 			change(p)
 		}
 	})
@@ -328,7 +328,7 @@ func (u *Uploader) writeBaseBackup(ctx context.Context, p progress, mode baseBac
 	if !node.Catalog().CoversLog() {
 		return catalog.ErrStillLoading
 	}
-	if err := u.checkBucketOwnership(ctx, p.leaderIdentity); err != nil {
+	if err := u.claims.Check(ctx, p.Leader); err != nil {
 		return err
 	}
 	floors, err := u.floors(ctx)
@@ -353,20 +353,20 @@ func (u *Uploader) writeBaseBackup(ctx context.Context, p progress, mode baseBac
 		return err
 	}
 	source := repository.Source{Files: snap.Files(), ReadAt: func(file int, to []byte, offset int64) error {
-		if err := u.checkMayReadSnapshot(p.term, snap); err != nil {
+		if err := u.checkMayReadSnapshot(p.Term, snap); err != nil {
 			return err
 		}
 		return snap.ReadAt(file, to, offset)
 	}}
 	base, sent, err := m.listing.WriteBaseBackup(ctx, source, repository.BaseBackupOptions{
 		Transfer:        u.transferOptions(u.opts.Parallel/2, func(bytes int) { u.opts.Pace(ctx, bytes) }),
-		Cluster:         p.cluster,
+		Cluster:         p.Cluster,
 		Time:            time.UnixMilli(nowMillis),
 		RestorableIndex: p.restorableEnd.Index,
 		Floors:          floors,
 		IfChanged:       mode == onlyIfChanged,
 		BeforeManifest: func() error {
-			return cmp.Or(u.checkBucketOwnership(ctx, p.leaderIdentity), u.confirmLeadership(ctx, p.term))
+			return cmp.Or(u.claims.Check(ctx, p.Leader), u.claims.ConfirmLeadership(ctx, p.Term))
 		},
 	})
 	if err != nil {
@@ -380,7 +380,7 @@ func (u *Uploader) writeBaseBackup(ctx context.Context, p progress, mode baseBac
 			"end_offset", base.End.Offset, "bytes", base.Size(), "new_bytes", sent)
 	}
 	// If the backup was missing entries before the snapshot, a restore can now start after that gap.
-	u.updateInTerm(p.term, func(current *progress) { current.closeGap(p.openGapID, base.End) })
+	u.updateInTerm(p.Term, func(current *progress) { current.closeGap(p.openGapID, base.End) })
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	u.status.NewestBaseBackup = base.Time

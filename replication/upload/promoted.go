@@ -2,49 +2,18 @@ package upload
 
 import (
 	"context"
-	"encoding/json"
-	"errors"
-	"fmt"
 	"io"
 	"slices"
 
 	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/replication/claim"
 	"github.com/zue-log/zue/replication/core"
-	"github.com/zue-log/zue/replication/planted"
 	"github.com/zue-log/zue/storage/bucket"
 	"github.com/zue-log/zue/storage/repository"
 )
 
-// This file has the bucket's part in the promotion of a standby: the new cluster's folder, and the mark that stops the
-// old cluster. See docs/internals/standby.md.
-
-// ReplacedError says that the bucket has the mark of a promoted standby, which has replaced this cluster. It wraps
-// [ErrConflict].
-type ReplacedError struct {
-	catalog.Promotion
-	Mark string // the location of the mark
-}
-
-// Error implements error.
-func (e *ReplacedError) Error() string {
-	return fmt.Sprintf("%v: a standby was promoted to cluster %016x, and has replaced this cluster; "+
-		"uploads and deletions are paused; if that was a mistake, stop the other cluster, and delete the object %s",
-		ErrConflict, e.Cluster, e.Mark)
-}
-
-// Unwrap returns [ErrConflict].
-func (e *ReplacedError) Unwrap() error { return ErrConflict }
-
-// RepositoryOf returns the part of the configured bucket b that has the backup of a cluster.
-func RepositoryOf(b bucket.Bucket, cluster uint64) bucket.Bucket {
-	if planted.Bug("promoted cluster keeps the prefix") {
-		return b
-	}
-	if core.IsPromoted(cluster) {
-		return repository.PromotedFolder(b, repository.Cluster(cluster))
-	}
-	return b
-}
+// After the promotion of a standby, the cluster writes to its own folder of the bucket, and still reads from those of
+// the earlier clusters. See docs/internals/standby.md.
 
 // For returns the configuration with the buckets that the cluster of a log really uses. They differ from the configured
 // ones if the log has passed through a promotion: each promoted cluster has its own folder, and the folders of the
@@ -55,10 +24,10 @@ func (c Config) For(topics *catalog.Reader) Config {
 	if core.IsPromoted(cluster) {
 		configured = c.Buckets()
 	}
-	c.Bucket, c.FormerBuckets = RepositoryOf(c.Bucket, cluster), nil
+	c.Bucket, c.FormerBuckets = claim.RepositoryOf(c.Bucket, cluster), nil
 	for _, b := range configured {
 		for _, p := range slices.Backward(promotions) {
-			c.FormerBuckets = append(c.FormerBuckets, RepositoryOf(b, p.Cluster))
+			c.FormerBuckets = append(c.FormerBuckets, claim.RepositoryOf(b, p.Cluster))
 		}
 		c.FormerBuckets = append(c.FormerBuckets, b)
 	}
@@ -74,124 +43,7 @@ func (u *Uploader) buckets() Config { return u.opts.For(u.opts.Node.Catalog()) }
 
 // bucket returns the repository of the node's cluster.
 func (u *Uploader) bucket() bucket.Bucket {
-	return RepositoryOf(u.opts.Bucket, u.opts.Node.Catalog().Cluster())
-}
-
-// CheckNotReplaced returns a [*ReplacedError] if the configured bucket b has the mark of a standby that has replaced
-// the cluster. Other errors are those of the bucket.
-func CheckNotReplaced(ctx context.Context, b bucket.Bucket, cluster uint64) error {
-	b = RepositoryOf(b, cluster)
-	description, err := repository.ReadMark(ctx, b, repository.Cluster(cluster))
-	if description == nil || err != nil {
-		return err
-	}
-	key := repository.MarkKey(repository.Cluster(cluster))
-	replaced := ReplacedError{Mark: bucket.Join(b, key)}
-	if json.Unmarshal(description, &replaced.Promotion) != nil || replaced.Former != cluster {
-		return fmt.Errorf("%w: %s", repository.ErrDamaged, replaced.Mark)
-	}
-	return &replaced
-}
-
-// checkNotReplaced returns an error, and tells Options.Replaced, if a promoted standby has replaced this cluster.
-func (u *Uploader) checkNotReplaced(ctx context.Context, cluster repository.Cluster) error {
-	if planted.Bug("mark ignored") {
-		return nil
-	}
-	err := CheckNotReplaced(ctx, u.opts.Bucket, uint64(cluster))
-	if err == nil {
-		err = u.checkNoRivalPromotion(ctx)
-	}
-	if replaced, ok := err.(*ReplacedError); ok && u.opts.Replaced != nil {
-		u.opts.Replaced(replaced.Promotion)
-	}
-	return err
-}
-
-// checkNoRivalPromotion returns a [*ReplacedError] if a takeover has formed this cluster, but the mark names another
-// standby of the same former cluster. If two were promoted, the one in the mark continues. If there is no mark any
-// more, or not yet, it calls markLate.
-func (u *Uploader) checkNoRivalPromotion(ctx context.Context) error {
-	own, wasPromoted := u.opts.Node.Catalog().Promotion()
-	if !wasPromoted || own.Mode != catalog.Takeover {
-		return nil
-	}
-	err := CheckNotReplaced(ctx, u.opts.Bucket, own.Former)
-	if err == nil && u.bucketState().Used() {
-		markLate(ctx, u.opts.Bucket, own)
-	}
-	rival, isMarked := err.(*ReplacedError)
-	switch {
-	case errors.Is(err, repository.ErrDamaged), isMarked && rival.Cluster == own.Cluster:
-		return nil
-	case !isMarked:
-		return err
-	}
-	// For this cluster, the histories part where the shorter of the two standbys' logs ended.
-	rival.Former, rival.CommitIndex = own.Cluster, min(rival.CommitIndex, own.CommitIndex)
-	if own.End.Index < rival.End.Index {
-		rival.End = own.End
-	}
-	return rival
-}
-
-// markReplacedCluster writes the mark into the repository of the cluster that this one has replaced, if any. It must
-// succeed before the cluster first claims its own folder, so that a later leader repeats it after a failure.
-//
-// The error is ErrWrongBucket if the replaced cluster had a backup that is not there, for example because a network
-// share is not mounted. An operator can overrule that, which is what confirmed means.
-func (u *Uploader) markReplacedCluster(ctx context.Context, confirmed bool) error {
-	p, wasPromoted := u.opts.Node.Catalog().Promotion()
-	if !wasPromoted {
-		return nil
-	}
-	if u.bucketState().Used() {
-		for _, b := range u.opts.FormerBuckets {
-			markLate(ctx, b, p)
-		}
-		return nil
-	}
-	description, _ := json.Marshal(p) // cannot fail: it has only numbers
-	found := false
-	for _, b := range u.opts.Buckets() {
-		former := RepositoryOf(b, p.Former)
-		owned, err := repository.IsAcquiredBy(ctx, former, repository.Cluster(p.Former))
-		if err != nil {
-			return err
-		}
-		found = found || owned
-		if planted.Bug("drill writes the mark") {
-			p.Mode = catalog.Takeover
-		}
-		if !owned || p.Mode != catalog.Takeover {
-			continue
-		}
-		if err := repository.WriteMark(ctx, former, repository.Cluster(p.Former), description); err != nil {
-			return fmt.Errorf("mark the backup of the replaced cluster: %w", err)
-		}
-	}
-	if p.HadBucket && !found && !confirmed {
-		return ErrWrongBucket
-	}
-	return nil
-}
-
-// markLate writes the mark of the promotion p if the configured bucket b has the replaced cluster's backup, but no
-// mark. That happens if an operator has declared the backup lost, and it has come back. Errors are ignored, because a
-// lost or read-only location must not stop this cluster's own backup.
-func markLate(ctx context.Context, b bucket.Bucket, p catalog.Promotion) {
-	if p.Mode != catalog.Takeover {
-		return
-	}
-	former, cluster := RepositoryOf(b, p.Former), repository.Cluster(p.Former)
-	if owned, _ := repository.IsAcquiredBy(ctx, former, cluster); !owned {
-		return
-	}
-	if marked, err := repository.Exists(ctx, former, repository.MarkKey(cluster)); marked || err != nil {
-		return
-	}
-	description, _ := json.Marshal(p) // cannot fail: it has only numbers
-	_ = repository.WriteMark(ctx, former, cluster, description)
+	return claim.RepositoryOf(u.opts.Bucket, u.opts.Node.Catalog().Cluster())
 }
 
 // Readable returns a bucket whose Get finds a tiered object in any of the buckets that the cluster of a log uses at the

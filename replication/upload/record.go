@@ -43,7 +43,7 @@ func (r *pendingObjects) has(id repository.TieredID) bool {
 func (u *Uploader) commitPendingObjects(ctx context.Context) (bool, error) {
 	tiering := &u.tierer
 	objects := tiering.pending.objects
-	if err := u.askFollowersToConfirm(ctx, objects[len(objects)-1].TieredID); err != nil {
+	if err := u.claims.AskFollowersToConfirm(ctx, tiering.Leader, objects[len(objects)-1].TieredID); err != nil {
 		return false, err
 	}
 	seen, err := u.majoritySeesClaim(ctx)
@@ -57,7 +57,7 @@ func (u *Uploader) commitPendingObjects(ctx context.Context) (bool, error) {
 	}
 	// Check that all objects are in the bucket. One may have been deleted during the wait, or written while the bucket
 	// was without its volume. The claim comes first, or both would be found if the volume returned in between.
-	if err := u.checkBucketOwnership(ctx, tiering.leaderIdentity); err != nil {
+	if err := u.claims.Check(ctx, tiering.Leader); err != nil {
 		return false, err
 	}
 	if err := u.checkPendingObjects(ctx); err != nil {
@@ -66,32 +66,6 @@ func (u *Uploader) commitPendingObjects(ctx context.Context) (bool, error) {
 	tiering.pending = pendingObjects{}
 	errs := u.runParallel(len(objects), func(i int) error { return u.commitObject(ctx, objects[i]) })
 	return true, cmp.Or(errs...)
-}
-
-// askFollowersToConfirm asks the followers to check that they can see the newest uploaded object, before any node
-// deletes its local copy of the records. The request travels in a new claim: a marker of ownership that the leader
-// writes to the bucket and records in the log. It does nothing if the current claim already names the object.
-func (u *Uploader) askFollowersToConfirm(ctx context.Context, newest repository.TieredID) error {
-	tiering := &u.tierer
-	state := u.bucketState()
-	if state.Conflict != catalog.NoConflict { // renewing the claim would clear the conflict
-		return conflictErrors[state.Conflict]
-	}
-	if state.NewestObject == newest {
-		return nil
-	}
-	// Look for other writers first. A clone of this running machine would write the very same claim, so the two could
-	// not be told apart afterwards.
-	if err := u.checkBucketOwnership(ctx, tiering.leaderIdentity); err != nil {
-		return err
-	}
-	earlier, err := u.renewClaim(ctx, tiering.leaderIdentity, claimRenewal{state: state, newestObject: newest})
-	if len(earlier) > maxOldClaims {
-		// Delete the outdated claims, except the last one, which concurrent checks may still look for.
-		// An error is harmless, because the next renewal tries again.
-		_ = repository.DeleteClaims(ctx, u.bucket(), tiering.cluster, earlier[:len(earlier)-1])
-	}
-	return err
 }
 
 // majoritySeesClaim reports whether a majority of the voters has found the leader's current claim (ownership marker),

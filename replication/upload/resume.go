@@ -7,8 +7,8 @@ import (
 	"slices"
 
 	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/replication/claim"
 	"github.com/zue-log/zue/replication/core"
-	"github.com/zue-log/zue/replication/planted"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/repository"
 )
@@ -19,83 +19,28 @@ import (
 // ErrLosesRecords is wrapped by the error of [Uploader.Claim] for a bucket that does not have all tiered records.
 var ErrLosesRecords = errors.New("tiered records would be lost")
 
-// bucketFindings is what a leader learns about the bucket before it starts uploading: who has written there, and how
-// far the backup reaches.
+// bucketFindings is what a leader learns about the bucket before it starts uploading.
 type bucketFindings struct {
-	leaderIdentity
-	state  catalog.BucketState // what the log has recorded about the bucket
-	claims claimListing        // the ownership markers that leaders have left in the bucket
-	// backupEnd is the log position up to which the backup can be restored, or zero. If logHasBackupEnd is true, the
-	// local log still has that position, so the upload can carry on from there.
-	backupEnd       storage.Position
-	logHasBackupEnd bool
-	// superseded is true if a diverged copy of this cluster, such as a cloned disk, has uploaded to the bucket.
-	superseded bool
+	*claim.Findings
 	// previousEnd is how far this leader believed the backup to reach before it examined the bucket.
 	previousEnd storage.Position
 }
 
 // examineBucket reads the bucket to find out who writes to it and where its backup ends. It changes nothing.
 func (u *Uploader) examineBucket(ctx context.Context) (*bucketFindings, error) {
-	findings := &bucketFindings{leaderIdentity: u.loadProgress().leaderIdentity}
-	findings.previousEnd = u.loadProgress().restorableEnd
-	if err := u.confirmLeadership(ctx, findings.term); err != nil {
+	p := u.loadProgress()
+	if err := u.claims.ConfirmLeadership(ctx, p.Term); err != nil {
 		return nil, err
 	}
-	findings.cluster = u.cluster()
-	if findings.cluster == 0 || !u.opts.Node.Catalog().FullyLoaded() {
+	p.Cluster = u.cluster()
+	if p.Cluster == 0 || !u.opts.Node.Catalog().FullyLoaded() {
 		return nil, core.ErrNotLeader // the node has not saved its state or loaded its catalog yet
 	}
-	findings.state = u.bucketState()
-	err := repository.CheckOwner(ctx, u.bucket(), findings.cluster)
+	findings, err := u.claims.Examine(ctx, p.Leader, u.findBackupEnd)
 	if err != nil {
 		return nil, err
 	}
-	// Each leader marks the bucket with an object called a claim. A claim that our log does not know reveals another
-	// writer.
-	findings.claims, err = u.listClaims(ctx, findings.leaderIdentity)
-	if err != nil {
-		return nil, err
-	}
-	// A diverged copy of the cluster may have taken the bucket over. That is a finding, not an error.
-	if errors.Is(findings.claims.err(), errBucketTakenOver) {
-		findings.superseded = true
-		return findings, nil
-	}
-	findings.backupEnd, findings.logHasBackupEnd, err = u.findBackupEnd(ctx, findings.leaderIdentity)
-	backupDiverged := errors.Is(err, errBucketTakenOver)
-	if err != nil && !backupDiverged {
-		return nil, err
-	}
-	findings.superseded = backupDiverged || findings.rivalHasUploaded()
-	return findings, nil
-}
-
-// rivalHasUploaded reports whether a diverged copy of this cluster, such as one on a cloned disk, has uploaded to the
-// bucket although our own claim is still there. A claim is a marker object with which a leader declares that it writes
-// to the bucket. It is "foreign" if our log does not mention it. Either of two signs suffices.
-func (e *bucketFindings) rivalHasUploaded() bool {
-	// A foreign claim has our own writer id. So this server made the claim, and its disk was then rolled back.
-	sameWriter := slices.ContainsFunc(e.claims.foreign, func(c repository.Claim) bool {
-		return c.Writer == e.state.Current.Writer
-	})
-	// Our log cannot confirm the backup's last entry, and that entry is from a later term than our last claim. So the
-	// writer of the foreign claims must have uploaded it.
-	laterTerm := len(e.claims.foreign) > 0 && !e.logHasBackupEnd && e.backupEnd.Term > e.state.Term
-	return sameWriter || laterTerm
-}
-
-// backupMayBeRivals reports whether the backup in the bucket may come from a clone of this cluster.
-func (e *bucketFindings) backupMayBeRivals() bool {
-	if e.superseded { // the bucket shows that a clone has uploaded to it
-		return true
-	}
-	// The traces of a clone can vanish, for example if someone deletes its ownership markers (claims). So once the log
-	// has recorded a takeover, a backup counts as ours only with proof.
-	wasTakenOver := e.state.Conflict == catalog.Superseded
-	hasBackup := e.backupEnd.Index > 0
-	provablyOurs := e.logHasBackupEnd || e.claims.hasCurrent
-	return wasTakenOver && hasBackup && !provablyOurs
+	return &bucketFindings{Findings: findings, previousEnd: p.restorableEnd}, nil
 }
 
 // cluster returns the id of the node's cluster, or 0 if the node has not saved one.
@@ -113,61 +58,20 @@ func (u *Uploader) acquireBucket(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	const confirmedByOperator = false
-	if err := u.markReplacedCluster(ctx, confirmedByOperator); err != nil {
+	if err := u.claims.Admit(ctx, findings.Findings, u.buckets().FormerBuckets, u.checkFirstBucket); err != nil {
 		return err
-	}
-	// A conflict that the log has recorded earlier lasts until an operator resolves it.
-	earlierConflict := conflictErrors[findings.state.Conflict]
-	if planted.Bug("conflict forgotten") { // a deliberate bug, only in test builds
-		earlierConflict = nil
-	}
-	switch {
-	case findings.superseded:
-		// A copy of the cluster has taken the bucket over.
-		return u.saveConflict(ctx, findings.leaderIdentity, findings.claims, catalog.Superseded)
-	case earlierConflict != nil && findings.claims.empty():
-		// The bucket is empty after a conflict. Only an operator knows whether it is a new one, or just not mounted.
-		return errUnresolved
-	case earlierConflict != nil || len(findings.claims.foreign) > 0:
-		// The earlier conflict persists, or the bucket has a claim that this cluster has not written.
-		return u.saveConflict(ctx, findings.leaderIdentity, findings.claims, catalog.Contested)
-	case !findings.claims.hasCurrent:
-		// The cluster's latest claim is not there, so this is either a new bucket or the wrong one.
-		if err := u.checkNewBucket(ctx, findings); err != nil {
-			return err
-		}
 	}
 	return u.takeOver(ctx, findings)
 }
 
-// checkNewBucket decides whether the leader may adopt a bucket that does not contain the cluster's claim (ownership
-// marker). It may if the log has never used a bucket. It also may if the operator is moving the cluster, so that the
-// claim is in one of the previous buckets, Config.FormerBuckets. Otherwise the error is ErrWrongBucket.
-func (u *Uploader) checkNewBucket(ctx context.Context, findings *bucketFindings) error {
-	if planted.Bug("empty bucket adopted") { // a deliberate bug, only in test builds
-		return nil
+// checkFirstBucket checks the bucket of a log that records no claim, because it is new or restored. A restored log may
+// refer to tiered objects. If none of them can be found, this is the wrong bucket.
+func (u *Uploader) checkFirstBucket(ctx context.Context) error {
+	lost, all, err := u.findAllLost(ctx)
+	if err == nil && all > 0 && len(lost) == all {
+		return claim.ErrWrongBucket
 	}
-	if !findings.state.Used() {
-		// The log records no claim, so it is new or restored. A restored log may refer to tiered objects. If none of
-		// them can be found, this is the wrong bucket.
-		lost, all, err := u.findAllLost(ctx)
-		if err == nil && all > 0 && len(lost) == all {
-			return ErrWrongBucket
-		}
-		return err
-	}
-	for _, former := range u.buckets().FormerBuckets { // the operator moves the cluster to a new prefix
-		found, err := repository.Exists(ctx, former, findings.state.Current.Key(findings.cluster))
-		if found || err != nil {
-			return err
-		}
-	}
-	if configured := u.opts.FormerBuckets; len(configured) > 0 {
-		return fmt.Errorf("--former-bucket %s is not the previous bucket either, so check it first: %w",
-			configured[0], ErrWrongBucket)
-	}
-	return ErrWrongBucket
+	return err
 }
 
 // findAllLost describes the tiered objects and the bundles that readers need but that no configured bucket has, and
@@ -212,41 +116,34 @@ func (u *Uploader) findLost(ctx context.Context) (lost catalog.Objects, all int,
 // takeOver makes this leader the writer of the bucket: it replaces earlier claims (ownership markers) with its own, and
 // sets the log position at which the upload continues.
 func (u *Uploader) takeOver(ctx context.Context, findings *bucketFindings) error {
-	if err := repository.Acquire(ctx, u.bucket(), findings.cluster); err != nil {
+	if err := repository.Acquire(ctx, u.bucket(), findings.Cluster); err != nil {
 		return err
 	}
 	// This comes before the claim, because after a crash, only a missing claim shows that the bucket is a new one.
-	if err := u.restartGenerations(ctx, findings.term, !findings.claims.hasCurrent); err != nil {
+	if err := u.restartGenerations(ctx, findings.Term, findings.NewBucket()); err != nil {
 		return err
 	}
-	pruneAnnouncedClaims(&findings.state, findings.claims)
-	renewal := claimRenewal{state: findings.state, newBucket: !findings.claims.hasCurrent}
-	earlier, err := u.renewClaim(ctx, findings.leaderIdentity, renewal)
-	if err != nil {
+	if err := u.claims.TakeOver(ctx, findings.Findings); err != nil {
 		return err
 	}
-	// Delete our earlier claims. If a clone of this cluster starts later, it finds its claim gone, and knows that it
-	// must not upload. Ignore the error, because a bucket that refuses deletions must still get the backup. The clone
-	// then notices our new claim instead, and that the uploaded log differs from its own.
-	_ = repository.DeleteClaims(ctx, u.bucket(), findings.cluster, earlier)
 	next, err := u.resumePosition(findings)
 	if err != nil {
 		return err
 	}
 	u.updateProgress(func(p *progress) {
-		p.leaderIdentity = findings.leaderIdentity
+		p.Leader = findings.Leader
 		p.ownsBucket = true
 		p.ownerCheckedAt = u.opts.Now()
 		p.listingRequests++ // the bucket may have changed while the work was suspended
-		if p.restorableEnd != findings.previousEnd && findings.claims.hasCurrent {
+		if p.restorableEnd != findings.previousEnd && !findings.NewBucket() {
 			// A base backup from before the suspension has completed since the bucket was examined. So the findings
 			// are outdated, and the leader's own record of its progress is right.
 			return
 		}
 		p.uploadedEnd = next
-		p.restorableEnd = findings.backupEnd
+		p.restorableEnd = findings.BackupEnd
 		p.openGapID = noGap
-		if !findings.logHasBackupEnd {
+		if !findings.LogHasBackupEnd {
 			p.beginGap() // the upload does not connect to an existing backup, so a new base backup is needed
 		}
 	})
@@ -255,14 +152,14 @@ func (u *Uploader) takeOver(ctx context.Context, findings *bucketFindings) error
 
 // resumePosition returns the log position at which archiving continues, given what the leader has found in the bucket.
 func (u *Uploader) resumePosition(found *bucketFindings) (storage.Position, error) {
-	if found.logHasBackupEnd {
-		return found.backupEnd, nil
+	if found.LogHasBackupEnd {
+		return found.BackupEnd, nil
 	}
 	// If this leader was already archiving to the same bucket before a pause, it continues where it stopped. A base
 	// backup may be about to complete, and skipping ahead would leave a gap after it.
 	stoppedAt := u.loadProgress().uploadedEnd
 	wasArchiving := stoppedAt.Index > 0
-	sameBucket := found.claims.hasCurrent
+	sameBucket := !found.NewBucket()
 	if wasArchiving && sameBucket {
 		return stoppedAt, nil
 	}
@@ -271,37 +168,31 @@ func (u *Uploader) resumePosition(found *bucketFindings) (storage.Position, erro
 }
 
 // Claim implements "cluster claim-bucket", with which an operator declares that this cluster is the bucket's rightful
-// writer. It clears [ErrWrongBucket] and [ErrConflict], and deletes nothing but claims (ownership markers). It must not
-// be called concurrently with Ship.
+// writer. It clears [claim.ErrWrongBucket] and [claim.ErrConflict], and deletes nothing but claims (ownership markers).
+// It must not be called concurrently with Ship.
 //
-// The error wraps [ErrConflict] if a diverged copy of the cluster may have uploaded to the bucket, [ErrLosesRecords] if
-// tiered objects are missing from all buckets and acceptLoss is false, and core.ErrNotLeader on a follower.
+// The error wraps [claim.ErrConflict] if a diverged copy of the cluster may have uploaded to the bucket,
+// [ErrLosesRecords] if tiered objects are missing from all buckets and acceptLoss is false, and core.ErrNotLeader on a
+// follower.
 func (u *Uploader) Claim(ctx context.Context, acceptLoss bool) error {
 	term := u.opts.Node.Term()
 	if term == notLeading {
 		return core.ErrNotLeader
 	}
-	if u.loadProgress().term != term {
+	if u.loadProgress().Term != term {
 		u.beginTerm(term)
 	}
 	findings, err := u.examineBucket(ctx)
 	if err != nil {
 		return err
 	}
-	if findings.backupMayBeRivals() {
-		return errBucketTakenOver
-	}
-	newBucket := !findings.claims.hasCurrent
-	if newBucket && !acceptLoss {
-		if err := u.checkNothingLost(ctx); err != nil {
-			return err
+	checkNewBucket := func(ctx context.Context) error {
+		if acceptLoss {
+			return nil
 		}
+		return u.checkNothingLost(ctx)
 	}
-	const confirmedByOperator = true
-	if err := u.markReplacedCluster(ctx, confirmedByOperator); err != nil {
-		return err
-	}
-	if err := repository.DeleteClaims(ctx, u.bucket(), findings.cluster, findings.claims.foreign); err != nil {
+	if err := u.claims.Overrule(ctx, findings.Findings, checkNewBucket); err != nil {
 		return err
 	}
 	if err := u.takeOver(ctx, findings); err != nil {
@@ -327,20 +218,20 @@ func (u *Uploader) checkNothingLost(ctx context.Context) error {
 // findBackupEnd returns the log position up to which the backup can be restored, or zero if there is none, and whether
 // this node can continue archiving its log from there.
 func (u *Uploader) findBackupEnd(
-	ctx context.Context, leader leaderIdentity,
+	ctx context.Context, leader claim.Leader,
 ) (end storage.Position, continues bool, err error) {
-	end, err = repository.FindRestorableEnd(ctx, u.bucket(), leader.cluster)
+	end, err = repository.FindRestorableEnd(ctx, u.bucket(), leader.Cluster)
 	if err != nil {
 		return end, false, err
 	}
-	continues, err = u.canContinueFrom(ctx, leader.term, end)
+	continues, err = u.canContinueFrom(ctx, leader.Term, end)
 	if continues || err != nil {
 		return end, continues, err
 	}
 	// FindRestorableEnd is a quick lookup that starts from a small object in which leaders note how far the backup
 	// reaches. The note is stale if an earlier leader stopped between finishing a base backup and updating it. So
 	// before giving up, list the whole bucket.
-	return u.findEndByListing(ctx, leader.term)
+	return u.findEndByListing(ctx, leader.Term)
 }
 
 // canContinueFrom reports whether this leader can continue archiving its log from end, the last position in the backup.
@@ -350,18 +241,18 @@ func (u *Uploader) canContinueFrom(ctx context.Context, term uint64, end storage
 		return false, nil
 	}
 	// If this node had been deposed, end could come from a later leader, and the local log would seem to have diverged.
-	if err := u.confirmLeadership(ctx, term); err != nil {
+	if err := u.claims.ConfirmLeadership(ctx, term); err != nil {
 		return false, err
 	}
 	return u.logHasPosition(end)
 }
 
 // logHasPosition reports whether the local log still contains p, a position that was read from the backup. It returns
-// false if that entry has been cleaned, and errBucketTakenOver if p comes from a diverged log. The caller must have
-// confirmed its leadership after reading p.
+// false if that entry has been cleaned, and claim.ErrBucketTakenOver if p comes from a diverged log. The caller must
+// have confirmed its leadership after reading p.
 func (u *Uploader) logHasPosition(p storage.Position) (bool, error) {
 	if outlastsItsTerm(p, u.bucketState()) || p.Index > u.committedIndex() {
-		return false, errBucketTakenOver
+		return false, claim.ErrBucketTakenOver
 	}
 	own, err := u.opts.Log.PositionAfter(p.Index)
 	switch {
@@ -370,7 +261,7 @@ func (u *Uploader) logHasPosition(p storage.Position) (bool, error) {
 	case err != nil:
 		return false, err
 	case own != p:
-		return false, errBucketTakenOver
+		return false, claim.ErrBucketTakenOver
 	}
 	return true, nil
 }

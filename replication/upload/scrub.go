@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/zue-log/zue/replication/claim"
 	"github.com/zue-log/zue/storage/bucket"
 	"github.com/zue-log/zue/storage/repository"
 )
@@ -40,10 +41,10 @@ func (u *Uploader) Scrub(ctx context.Context) {
 	s := &u.scrubber
 	p := u.loadProgress()
 	// Only a leader that has verified its ownership of the bucket scrubs. Each term starts afresh.
-	if s.term != p.term || !p.ownsBucket {
-		*s = scrubber{term: p.term}
+	if s.term != p.Term || !p.ownsBucket {
+		*s = scrubber{term: p.Term}
 	}
-	if !p.ownsBucket || p.term != u.opts.Node.Term() || u.opts.Now() < s.nextReadAt {
+	if !p.ownsBucket || p.Term != u.opts.Node.Term() || u.opts.Now() < s.nextReadAt {
 		return
 	}
 	if len(s.due) == 0 && p.scrubList != nil {
@@ -65,7 +66,7 @@ func (u *Uploader) Scrub(ctx context.Context) {
 	s.due = s.due[1:]
 	secondsAtRateLimit := float64(o.Size) / scrubRate
 	s.nextReadAt = u.opts.Now() + time.Duration(secondsAtRateLimit*float64(time.Second))
-	err := u.scrubObject(ctx, p.leaderIdentity, o)
+	err := u.scrubObject(ctx, p.Leader, o)
 	// A success must not clear the reported error while another object is still unreadable.
 	if err != nil || len(s.failed) == 0 {
 		u.recordResult(ctx, scrubbing, err)
@@ -76,7 +77,7 @@ func (u *Uploader) Scrub(ctx context.Context) {
 	}
 	if len(s.due) == 0 && s.markersChanged { // request a listing, because changed damage markers take effect only then
 		s.markersChanged = false
-		u.updateInTerm(p.term, func(p *progress) { p.listingRequests++ })
+		u.updateInTerm(p.Term, func(p *progress) { p.listingRequests++ })
 	}
 }
 
@@ -125,7 +126,7 @@ func scrubDueBetween(key string, from, to time.Time, period time.Duration) bool 
 
 // scrubObject downloads an object and verifies its checksum. If the object is damaged, it writes a marker to the bucket
 // that says so. If it is intact, it deletes any such marker.
-func (u *Uploader) scrubObject(ctx context.Context, leader leaderIdentity, o bucket.Object) error {
+func (u *Uploader) scrubObject(ctx context.Context, leader claim.Leader, o bucket.Object) error {
 	damaged, err := repository.IsDamaged(ctx, u.bucket(), o, repository.Transfer{Progress: func(bytes int) {
 		u.scrubbedBytes.Add(int64(bytes))
 		u.opts.Pace(ctx, bytes)
@@ -134,7 +135,7 @@ func (u *Uploader) scrubObject(ctx context.Context, leader leaderIdentity, o buc
 		return err
 	}
 	// The marker must change. Before writing, make sure that the bucket still belongs to this cluster alone.
-	if err := u.checkBucketOwnership(ctx, leader); err != nil {
+	if err := u.claims.Check(ctx, leader); err != nil {
 		return err
 	}
 	if damaged {

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/replication/claim"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/replication/planted"
 	"github.com/zue-log/zue/storage"
@@ -51,7 +52,7 @@ func (s *shipper) headDue(now time.Duration, config Config) bool {
 // for shutdown, it uploads all committed entries and records the backup's new end at once.
 func (u *Uploader) Ship(ctx context.Context, flush bool) {
 	term := u.opts.Node.Term()
-	if p := u.loadProgress(); p.term != term {
+	if p := u.loadProgress(); p.Term != term {
 		// If this node was uploading as the leader of the previous term, upload the remaining committed entries now.
 		// The cluster may have lost its majority, and then no successor would do it.
 		if p.ownsBucket && !u.shipper.failed {
@@ -76,9 +77,9 @@ func (u *Uploader) beginTerm(term uint64) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	u.progress = progress{
-		leaderIdentity: leaderIdentity{term: term, writerID: u.opts.Random()},
-		caughtUpAt:     u.opts.Now(),
-		lastGapID:      u.progress.lastGapID, // kept, so that each gap in the backup has a unique id
+		Leader:     claim.Leader{Term: term, WriterID: u.opts.Random()},
+		caughtUpAt: u.opts.Now(),
+		lastGapID:  u.progress.lastGapID, // kept, so that each gap in the backup has a unique id
 	}
 	u.status = Status{Failures: u.status.Failures}
 	u.failures = [kindsOfWork]error{}
@@ -96,7 +97,7 @@ func (u *Uploader) tryShip(ctx context.Context, flush bool) {
 		flush = true
 		err = u.acquireBucket(ctx)
 	case u.opts.Now()-p.ownerCheckedAt >= u.opts.recheckInterval():
-		err = cmp.Or(u.checkBucketOwnership(ctx, p.leaderIdentity), u.checkLastArchivedSegment(ctx))
+		err = cmp.Or(u.claims.Check(ctx, p.Leader), u.checkLastArchivedSegment(ctx))
 	}
 	if err == nil {
 		err = u.ship(ctx, flush || u.shipper.failed)
@@ -104,7 +105,7 @@ func (u *Uploader) tryShip(ctx context.Context, flush bool) {
 	u.recordResult(ctx, shipping, err)
 	u.shipper.failed = err != nil
 	// A bucket can get its volume back at any time, and the producers of direct topics are waiting for that.
-	isAwaited := errors.Is(err, ErrWrongBucket) && u.opts.Node.Catalog().Objects().HasDirectTopics()
+	isAwaited := errors.Is(err, claim.ErrWrongBucket) && u.opts.Node.Catalog().Objects().HasDirectTopics()
 	switch {
 	case acquiring && isBucketUnusable(err) && !isAwaited:
 		// Only an operator can fix this, so retry rarely.
@@ -153,10 +154,10 @@ func (u *Uploader) ship(ctx context.Context, flush bool) error {
 	if headIsCurrent || !headDue {
 		return nil
 	}
-	if err := u.checkBucketStillClaimed(ctx, p.leaderIdentity); err != nil {
+	if err := u.claims.CheckStillClaimed(ctx, p.Leader); err != nil {
 		return err
 	}
-	if err := repository.WriteHead(ctx, u.bucket(), p.cluster, p.restorableEnd); err != nil {
+	if err := repository.WriteHead(ctx, u.bucket(), p.Cluster, p.restorableEnd); err != nil {
 		return err
 	}
 	s.headPosition = p.restorableEnd
@@ -212,12 +213,12 @@ func (u *Uploader) checkLastArchivedSegment(ctx context.Context) error {
 // continues after the last committed entry, and a new base backup is requested to cover the gap.
 func (u *Uploader) skipCleaned(ctx context.Context) error {
 	p := u.loadProgress()
-	if u.opts.Node.Term() != p.term {
+	if u.opts.Node.Term() != p.Term {
 		return core.ErrNotLeader
 	}
-	archived, continues, err := u.findEndByListing(ctx, p.term)
+	archived, continues, err := u.findEndByListing(ctx, p.Term)
 	if isBucketUnusable(err) {
-		u.suspend(p.term) // this cluster must not use the bucket until an operator intervenes
+		u.suspend(p.Term) // this cluster must not use the bucket until an operator intervenes
 	}
 	if err != nil {
 		return err
@@ -244,7 +245,7 @@ func (u *Uploader) skipCleaned(ctx context.Context) error {
 // segments), which it uploads in parallel.
 func (u *Uploader) shipRound(ctx context.Context, endIndex uint64, maxSegments int) error {
 	p := u.loadProgress()
-	if err := u.checkBucketStillClaimed(ctx, p.leaderIdentity); err != nil {
+	if err := u.claims.CheckStillClaimed(ctx, p.Leader); err != nil {
 		return err
 	}
 	if err := u.checkLastArchivedSegment(ctx); err != nil {
@@ -269,7 +270,7 @@ func (u *Uploader) shipRound(ctx context.Context, endIndex uint64, maxSegments i
 			return err
 		}
 		defer entries.Release()
-		segment := repository.ArchivedSegment{Cluster: p.cluster, RestorableIndex: p.restorableEnd.Index}
+		segment := repository.ArchivedSegment{Cluster: p.Cluster, RestorableIndex: p.restorableEnd.Index}
 		if err := addRestoreHints(&segment, entries); err != nil {
 			return err
 		}

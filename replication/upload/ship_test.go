@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/replication/claim"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
@@ -139,7 +140,7 @@ func TestBaseBackupThatCompletesDuringSuspensionLeavesNoGap(t *testing.T) {
 
 	mount := s.bucket.unmount()
 	s.Ship(t.Context(), true)
-	require.ErrorIs(t, s.Status().Err, ErrWrongBucket)
+	require.ErrorIs(t, s.Status().Err, claim.ErrWrongBucket)
 	mount()
 	s.bucket.before = func(request string) error {
 		if strings.HasPrefix(request, "put writer/") { // the leader has examined the bucket, and renews its claim

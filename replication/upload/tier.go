@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/replication/claim"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/replication/partition"
 	"github.com/zue-log/zue/replication/planted"
@@ -79,7 +80,7 @@ type TierStatus struct {
 // tierer is the state with which [Uploader.Tier] moves old records to the bucket during one term. Times are values of
 // Options.Now.
 type tierer struct {
-	leaderIdentity
+	claim.Leader
 	retryAt [kindsOfWork]time.Duration // when each kind of work may be tried again after a failure
 
 	// Records wait in a backlog, are uploaded as an object, and are then pending until the log records that object.
@@ -141,12 +142,12 @@ func (u *Uploader) Tier(ctx context.Context) (more bool) {
 	}
 	u.follower = follower{}
 	// Wait until this leader has taken ownership of the bucket in its current term.
-	if !p.ownsBucket || p.term != u.opts.Node.Term() {
+	if !p.ownsBucket || p.Term != u.opts.Node.Term() {
 		return false
 	}
-	if tiering.term != p.term {
+	if tiering.Term != p.Term {
 		// Drop the earlier term's state.
-		*tiering = tierer{leaderIdentity: p.leaderIdentity}
+		*tiering = tierer{Leader: p.Leader}
 	}
 	// Each kind of work has its own retry delay, so that a failing one does not hold back the others.
 	attempt := func(work int, do func(context.Context) (bool, error)) {
@@ -193,7 +194,7 @@ func (u *Uploader) publishTierStatus() {
 			earliestDueSince = new(b.dueSince)
 		}
 	}
-	u.updateInTerm(tiering.term, func(p *progress) {
+	u.updateInTerm(tiering.Term, func(p *progress) {
 		p.tier = st
 		p.direct = tiering.bundles.status()
 		p.tierDueSince = earliestDueSince
@@ -232,7 +233,7 @@ func (u *Uploader) uploadDueObjects(ctx context.Context, due []*backlog) error {
 	if u.opts.Node.Catalog().Objects().Count() >= catalog.MaxObjects {
 		return errManyObjects
 	}
-	if err := u.checkBucketStillClaimed(ctx, tiering.leaderIdentity); err != nil {
+	if err := u.claims.CheckStillClaimed(ctx, tiering.Leader); err != nil {
 		return err
 	}
 	due = due[:min(len(due), u.opts.Parallel)]
@@ -244,7 +245,7 @@ func (u *Uploader) uploadDueObjects(ctx context.Context, due []*backlog) error {
 		ids[i] = repository.TieredID{
 			Partition: b.partition,
 			First:     b.startOffset,
-			Term:      tiering.term,
+			Term:      tiering.Term,
 			Serial:    u.opts.Random() >> 32, // random, so that a copy of this server cannot overwrite the object
 		}
 	}

@@ -3,9 +3,8 @@
 //
 // The backup consists of base backups, which are snapshots of the whole log, and archived segments, which hold the
 // entries after them. A small head object records how far a restore reaches. Tiered objects hold batches that the nodes
-// no longer keep on their disks. Claims are empty objects that mark the bucket as ours. They reveal a wrong bucket, or
-// another history: a diverged copy of the cluster, such as a cloned disk. The design is in continuous-backup.md,
-// tiered-storage.md and claims.md in docs/internals.
+// no longer keep on their disks. Package claim tells the leader whether it may write to the bucket at all. The design
+// is in continuous-backup.md and tiered-storage.md in docs/internals.
 //
 // An [Uploader] gets its time from Options.Now, so that the simulator can run it. Its owner calls [Uploader.Ship],
 // [Uploader.Maintain], [Uploader.Tier] and [Uploader.Scrub] many times per Config.Interval, each on its own goroutine,
@@ -16,7 +15,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"log/slog"
 	"math"
 	"sync"
@@ -24,6 +22,7 @@ import (
 	"time"
 
 	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/replication/claim"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/replication/partition"
 	"github.com/zue-log/zue/replication/planted"
@@ -44,6 +43,9 @@ const (
 	maxCleanerDelay = 6 * time.Hour
 	// MaxArchivedSegmentBytes is the default of Options.ArchivedSegmentBytes, and the most that is useful.
 	MaxArchivedSegmentBytes = 64 << 20
+	// checkIntervals is the time between periodic checks that the bucket still belongs to this cluster, as a multiple
+	// of Config.Interval.
+	checkIntervals = 4
 )
 
 // Config says where a backup is, and how it is kept.
@@ -81,18 +83,14 @@ const notLeading = 0
 
 // Node has the methods of replication.Node that an uploader needs.
 type Node interface {
-	// Term returns the current term if the node is the leader, and otherwise 0.
-	Term() uint64
-	ReadIndex(ctx context.Context) (uint64, error)
+	claim.Node
 	// Clocks returns bounds for the current time by the nodes' clocks, in Unix milliseconds, or 0 if it is unknown.
 	Clocks(ctx context.Context) (low, high int64)
-	Catalog() *catalog.Reader
 	// DiskTight reports whether the disk is almost full.
 	DiskTight() bool
 	// Damaged tells the node that its log is corrupt.
 	Damaged(*storage.CorruptionError)
 	Partitions() partition.Reader
-	Append(ctx context.Context, a *core.Append) error
 	// With SawClaim, a follower tells the leader which claim (ownership marker) it has found in the bucket; 0 means
 	// none.
 	SawClaim(ctx context.Context, serial uint64)
@@ -134,7 +132,8 @@ type Options struct {
 // Uploader backs up a node's log to a bucket and tiers its records, while the node is the leader. Its methods may be
 // called concurrently, but only one call each of Ship, Maintain, Tier and Scrub may run at a time.
 type Uploader struct {
-	opts Options
+	opts   Options
+	claims *claim.Guard
 
 	mu       sync.Mutex
 	progress progress           // how much of the log has been uploaded in this term
@@ -160,7 +159,7 @@ type Uploader struct {
 // progress records how much of the log has been uploaded in the current term. The uploader's goroutines share it under
 // Uploader.mu. Times are values of Options.Now.
 type progress struct {
-	leaderIdentity
+	claim.Leader
 	ownsBucket     bool          // the leader has taken ownership of the bucket, and knows where to continue
 	ownerCheckedAt time.Duration // when it last verified that ownership
 
@@ -266,7 +265,20 @@ func New(o Options) *Uploader {
 	}
 	o.Tier.ObjectBytes = cmp.Or(o.Tier.ObjectBytes, defaultObjectBytes)
 	o.Tier.BlockBytes = cmp.Or(o.Tier.BlockBytes, defaultBlockBytes)
-	return &Uploader{opts: o, progress: progress{caughtUpAt: o.Now()}}
+	u := &Uploader{opts: o, progress: progress{caughtUpAt: o.Now()}}
+	u.claims = claim.New(claim.Options{
+		Bucket:        o.Bucket,
+		FormerBuckets: o.FormerBuckets,
+		Node:          o.Node,
+		SyncLog:       u.syncLog,
+		Random:        o.Random,
+		Verified: func(term uint64) {
+			u.updateInTerm(term, func(p *progress) { p.ownerCheckedAt = u.opts.Now() })
+		},
+		Suspend:  u.suspend,
+		Replaced: o.Replaced,
+	})
+	return u
 }
 
 // Period returns how often the owner should call Ship and Maintain: 30 times per Config.Interval, so that they notice
@@ -316,7 +328,7 @@ type Status struct {
 // has written, or it is the leader and no majority can see its uploads.
 func (s *Status) BucketsDiffer() bool {
 	return errors.Is(s.FollowerErr, ErrDifferentBuckets) ||
-		errors.Is(s.Err, ErrWrongBucket) ||
+		errors.Is(s.Err, claim.ErrWrongBucket) ||
 		errors.Is(s.Tier.Err, ErrUnconfirmed)
 }
 
@@ -343,7 +355,7 @@ func (u *Uploader) Status() Status {
 	err := cmp.Or(failures[shipping], failures[maintaining], failures[scrubbing])
 	// If the log records that a second writer uses the bucket, report that rather than a temporary error.
 	if !isBucketUnusable(err) {
-		err = cmp.Or(conflictErrors[u.bucketState().Conflict], err)
+		err = cmp.Or(u.claims.Conflict(), err)
 	}
 	st.Leading = true
 	st.RestorableEnd = p.restorableEnd
@@ -422,6 +434,15 @@ func (u *Uploader) updateProgress(change func(p *progress)) {
 	change(&u.progress)
 }
 
+// suspend pauses all uploads and deletions, unless the given Raft term is already over. They continue when
+// [Uploader.Ship] has verified again that the bucket belongs to this cluster.
+func (u *Uploader) suspend(term uint64) {
+	u.updateInTerm(term, func(p *progress) { p.ownsBucket = false })
+}
+
+// bucketState returns what the log records about the ownership of the bucket.
+func (u *Uploader) bucketState() catalog.BucketState { return u.opts.Node.Catalog().BucketState() }
+
 // committedIndex returns the index of the last committed entry that the log has.
 func (u *Uploader) committedIndex() uint64 {
 	m := u.opts.Log.Metrics()
@@ -437,18 +458,6 @@ func (u *Uploader) syncLog() error {
 		return nil
 	}
 	return u.opts.Log.Sync()
-}
-
-// confirmLeadership uses a Raft read index to verify that the node was the leader of term at some time during the call.
-// Its log then contains all entries that were committed before the call.
-func (u *Uploader) confirmLeadership(ctx context.Context, term uint64) error {
-	if _, err := u.opts.Node.ReadIndex(ctx); err != nil {
-		return fmt.Errorf("%w: %w", core.ErrNotLeader, err)
-	}
-	if u.opts.Node.Term() != term {
-		return core.ErrNotLeader
-	}
-	return nil
 }
 
 // parallelism returns how many requests may be in flight: count, or 1 in a simulation.
@@ -470,8 +479,8 @@ func (u *Uploader) transferOptions(parallel int, pace func(bytes int)) repositor
 
 // isBucketUnusable reports whether err means that the leader must not use the bucket until an operator intervenes.
 func isBucketUnusable(err error) bool {
-	return errors.Is(err, ErrConflict) ||
-		errors.Is(err, ErrWrongBucket) ||
+	return errors.Is(err, claim.ErrConflict) ||
+		errors.Is(err, claim.ErrWrongBucket) ||
 		errors.Is(err, repository.ErrForeign) ||
 		errors.Is(err, storage.ErrVersion)
 }

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/zue-log/zue/replication/claim"
 	"github.com/zue-log/zue/replication/upload"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/bucket"
@@ -214,7 +215,7 @@ func segmentName(first uint64) string {
 func (n *node) checkUploadStatus() {
 	b := n.bucket
 	status := n.uploader.Status()
-	if errors.Is(status.Err, upload.ErrConflict) && !b.everCloned {
+	if errors.Is(status.Err, claim.ErrConflict) && !b.everCloned {
 		n.failRun("node %d: %v", n.id, status.Err)
 	}
 	if !status.Leading {

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/replication/claim"
 	"github.com/zue-log/zue/replication/core"
 	readpath "github.com/zue-log/zue/replication/partition"
 	"github.com/zue-log/zue/replication/upload"
@@ -106,7 +107,7 @@ func (b *bucketService) checkClone(c singleServer) {
 			b.failRun("a clone changes %s, although two servers use the prefix", key)
 		}
 	}
-	if !errors.Is(err, upload.ErrConflict) {
+	if !errors.Is(err, claim.ErrConflict) {
 		b.failRun("a clone does not report that two servers use the prefix: %v", err)
 	}
 }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/replication/claim"
 	"github.com/zue-log/zue/replication/upload"
 	"github.com/zue-log/zue/storage/repository"
 )
@@ -203,7 +204,7 @@ func (t *bucketTask) claimIfAsked(ctx context.Context, u *upload.Uploader) {
 	case err == nil:
 		t.stats.ReclaimedBuckets++
 		t.cloned, t.claimPending = false, false
-	case errors.Is(err, upload.ErrConflict), errors.Is(err, upload.ErrLosesRecords):
+	case errors.Is(err, claim.ErrConflict), errors.Is(err, upload.ErrLosesRecords):
 		t.failRun("the operator cannot claim the bucket: %v", err)
 	}
 }

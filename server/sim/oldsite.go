@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/replication/claim"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/replication/upload"
 	"github.com/zue-log/zue/storage/bucket"
@@ -203,7 +204,7 @@ func (w *world) checkOldSiteIsFenced() {
 	if !maps.EqualFunc(whole, before, bytes.Equal) {
 		w.failRun("the old site changes the bucket after the promotion: %v", err)
 	}
-	if replaced, ok := errors.AsType[*upload.ReplacedError](err); ok && replaced.Promotion == o.promotion {
+	if replaced, ok := errors.AsType[*claim.ReplacedError](err); ok && replaced.Promotion == o.promotion {
 		w.stats.FencedSites++
 	} else if leader.Catalog().FullyLoaded() {
 		w.failRun("the old site does not find the mark: %v", err)

@@ -9,9 +9,9 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/zue-log/zue/internal/location"
+	"github.com/zue-log/zue/replication/claim"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/replication/rebuild"
-	"github.com/zue-log/zue/replication/upload"
 	"github.com/zue-log/zue/storage/bucket"
 	"github.com/zue-log/zue/storage/repository"
 )
@@ -50,7 +50,7 @@ func (r *rebuilder) refuseReplaced(ctx context.Context, b bucket.Bucket) (err er
 // cluster. named has that repository or the cluster's --bucket, followed by its former buckets. After a promotion, the
 // objects that are not copied yet are at the top of the bucket, or in the folder of an earlier promoted cluster.
 func tieredBuckets(ctx context.Context, src *rebuild.Source, named []bucket.Bucket) []bucket.Bucket {
-	own := upload.RepositoryOf(named[0], src.Cluster)
+	own := claim.RepositoryOf(named[0], src.Cluster)
 	configured := repository.ConfiguredLocation(own.String(), repository.Cluster(src.Cluster))
 	// Open fails only for a mistyped name.
 	if top, err := location.Open(ctx, configured, location.DefaultFileMode); err == nil {
@@ -67,7 +67,7 @@ func tieredBuckets(ctx context.Context, src *rebuild.Source, named []bucket.Buck
 			continue // the other folders are next to this one, not inside it
 		}
 		for _, p := range slices.Backward(src.Promotions()) {
-			add(upload.RepositoryOf(b, p.Cluster))
+			add(claim.RepositoryOf(b, p.Cluster))
 		}
 		add(b)
 	}
@@ -80,5 +80,5 @@ func backupURL(ctx context.Context, configured string, clusterID uint64) string 
 	if configured == "" || err != nil {
 		return bucketURL(configured)
 	}
-	return bucketURL(upload.RepositoryOf(b, clusterID).String())
+	return bucketURL(claim.RepositoryOf(b, clusterID).String())
 }

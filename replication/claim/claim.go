@@ -1,4 +1,13 @@
-package upload
+// Package claim decides who may write to a bucket.
+//
+// A claim is an empty object that a leader writes to the bucket after announcing its name in the log. If the log's
+// current claim is absent, this is the wrong bucket. If the bucket has a claim that the log never announced, another
+// history of the cluster, such as a copied data directory, writes there too. In both cases the leader stops using the
+// bucket. It also stops if the bucket has the mark of a promoted standby. See docs/internals/claims.md.
+//
+// A new leader calls [Guard.Examine], then [Guard.Admit] or, for an operator, [Guard.Overrule], and then
+// [Guard.TakeOver]. From then on, it calls [Guard.Check] or [Guard.CheckStillClaimed] before it relies on the bucket.
+package claim
 
 import (
 	"cmp"
@@ -10,13 +19,9 @@ import (
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/replication/planted"
+	"github.com/zue-log/zue/storage/bucket"
 	"github.com/zue-log/zue/storage/repository"
 )
-
-// A claim is an empty object that a leader writes to the bucket after announcing its name in the log. If the log's
-// current claim is absent, this is the wrong bucket. If the bucket has a claim that the log never announced, another
-// history of the cluster, such as a copied data directory, writes there too. In both cases the leader stops using the
-// bucket. See docs/internals/claims.md.
 
 const (
 	// rememberedWriters is the number of recent leaders whose ids the log keeps, so that it still recognizes a claim
@@ -25,9 +30,6 @@ const (
 	// maxOldClaims is the number of outdated claims (ownership markers) that may accumulate in the bucket before the
 	// leader deletes them with one request.
 	maxOldClaims = 32
-	// checkIntervals is the time between periodic checks that the bucket still belongs to this cluster, as a multiple
-	// of Config.Interval.
-	checkIntervals = 4
 )
 
 var (
@@ -38,41 +40,75 @@ var (
 		"to move to this bucket, name the old one in --former-bucket; " +
 		`if the old bucket is lost, run "zue-client cluster claim-bucket"`)
 	// ErrConflict means that a diverged copy of this cluster, such as a cloned data directory, uses the same bucket.
-	// Uploads stop until an operator resolves the conflict with [Uploader.Claim].
+	// Uploads stop until an operator resolves the conflict with [Guard.Overrule].
 	ErrConflict = errors.New("conflict")
 
-	// errBucketAlsoClaimed is the milder conflict: a copy of this cluster has put its ownership marker next to ours,
+	// ErrBucketAlsoClaimed is the milder conflict: a copy of this cluster has put its ownership marker next to ours,
 	// but has uploaded no data. The backup is still ours, so this cluster can keep the bucket prefix.
-	errBucketAlsoClaimed = fmt.Errorf("%w: two servers use this prefix, "+
+	ErrBucketAlsoClaimed = fmt.Errorf("%w: two servers use this prefix, "+
 		"because a copy of a data directory was started with the same --bucket; uploads and deletions are paused; "+
 		`stop the other server or give it a new prefix, and then run "zue-client cluster claim-bucket" on this one`,
 		ErrConflict)
-	// errBucketTakenOver is the worse conflict: a copy of this cluster has replaced our ownership marker, or has
+	// ErrBucketTakenOver is the worse conflict: a copy of this cluster has replaced our ownership marker, or has
 	// uploaded its own log. The backup now belongs to that copy, so this cluster needs a new bucket prefix.
-	errBucketTakenOver = fmt.Errorf("%w: two servers use this prefix, or this disk was rolled back: "+
+	ErrBucketTakenOver = fmt.Errorf("%w: two servers use this prefix, or this disk was rolled back: "+
 		"the backup has diverged from this server's log; "+
 		`to keep the backup's data, stop this server, and use the other server or "zue-server restore"; `+
 		"to keep this server's, restart it with a new prefix in --bucket and the current one in "+
 		`--former-bucket, and run "zue-client cluster claim-bucket"`, ErrConflict)
-	// errUnresolved means that the log has recorded a conflict, and the bucket now has no claims at all. Only the
+	// ErrUnresolved means that the log has recorded a conflict, and the bucket now has no claims at all. Only the
 	// operator knows whether it is a new prefix or an unmounted share.
-	errUnresolved = fmt.Errorf("%w: the bucket is empty, and an earlier conflict with another server is unresolved: "+
+	ErrUnresolved = fmt.Errorf("%w: the bucket is empty, and an earlier conflict with another server is unresolved: "+
 		`if you have switched to a new prefix, run "zue-client cluster claim-bucket"; otherwise mount the bucket`, ErrConflict)
 
 	// conflictErrors maps each catalog.Conflict to the error that reports it.
 	conflictErrors = []error{
 		catalog.NoConflict: nil,
-		catalog.Contested:  errBucketAlsoClaimed,
-		catalog.Superseded: errBucketTakenOver,
+		catalog.Contested:  ErrBucketAlsoClaimed,
+		catalog.Superseded: ErrBucketTakenOver,
 	}
 )
 
-// leaderIdentity identifies this node as the writer of the bucket during one term as leader.
-type leaderIdentity struct {
-	term     uint64 // 0: the node does not lead
-	writerID uint64 // a random id, which appears in the claims (ownership markers) that it writes to the bucket
-	cluster  repository.Cluster
+// Leader identifies this node as the writer of the bucket during one term as leader.
+type Leader struct {
+	Term     uint64 // 0: the node does not lead
+	WriterID uint64 // a random id, which appears in the claims (ownership markers) that it writes to the bucket
+	Cluster  repository.Cluster
 }
+
+// Node has the methods of replication.Node that a [Guard] needs.
+type Node interface {
+	// Term returns the current term if the node is the leader, and otherwise 0.
+	Term() uint64
+	ReadIndex(ctx context.Context) (uint64, error)
+	Catalog() *catalog.Reader
+	Append(ctx context.Context, a *core.Append) error
+}
+
+// Options configure a [Guard]. All but FormerBuckets and Replaced are required.
+type Options struct {
+	// Bucket and FormerBuckets are the buckets as the operator has configured them: see [RepositoryOf].
+	Bucket        bucket.Bucket
+	FormerBuckets []bucket.Bucket
+	Node          Node
+	// SyncLog makes the committed entries durable.
+	SyncLog func() error
+	// Random returns a new writer id.
+	Random func() uint64
+	// Verified is called when a listing has shown that the bucket still belongs to the leader of term.
+	Verified func(term uint64)
+	// Suspend is called when the leader of term must stop using the bucket, until it has taken it over again.
+	Suspend func(term uint64)
+	// Replaced is called whenever the bucket shows that a promoted standby has replaced this cluster.
+	Replaced func(catalog.Promotion)
+}
+
+// Guard writes and checks the claims of one node. All its state is in the log and in the bucket, so its methods may be
+// called concurrently.
+type Guard struct{ opts Options }
+
+// New returns a guard.
+func New(o Options) *Guard { return &Guard{opts: o} }
 
 // claimListing sorts the claims that were found in the bucket. A claim is an empty object with which a leader declares
 // that it writes there. The leader announces each claim in the log first, so the log knows all of this cluster's
@@ -102,10 +138,10 @@ func (l *claimListing) err() error {
 	switch {
 	case len(l.foreign) > 0 && l.hasCurrent:
 		// A copy of this cluster has put its claim next to ours.
-		return errBucketAlsoClaimed
+		return ErrBucketAlsoClaimed
 	case len(l.foreign) > 0:
 		// A copy of this cluster has claimed the bucket, and our claim is not there.
-		return errBucketTakenOver
+		return ErrBucketTakenOver
 	case l.currentMissing:
 		return ErrWrongBucket
 	}
@@ -113,24 +149,44 @@ func (l *claimListing) err() error {
 }
 
 // bucketState returns what the log records about the ownership of the bucket.
-func (u *Uploader) bucketState() catalog.BucketState { return u.opts.Node.Catalog().BucketState() }
+func (g *Guard) bucketState() catalog.BucketState { return g.opts.Node.Catalog().BucketState() }
+
+// bucket returns the repository of the node's cluster.
+func (g *Guard) bucket() bucket.Bucket {
+	return RepositoryOf(g.opts.Bucket, g.opts.Node.Catalog().Cluster())
+}
+
+// Conflict returns the error for the conflict that the log has recorded, or nil.
+func (g *Guard) Conflict() error { return conflictErrors[g.bucketState().Conflict] }
+
+// ConfirmLeadership uses a Raft read index to verify that the node was the leader of term at some time during the call.
+// Its log then contains all entries that were committed before the call.
+func (g *Guard) ConfirmLeadership(ctx context.Context, term uint64) error {
+	if _, err := g.opts.Node.ReadIndex(ctx); err != nil {
+		return fmt.Errorf("%w: %w", core.ErrNotLeader, err)
+	}
+	if g.opts.Node.Term() != term {
+		return core.ErrNotLeader
+	}
+	return nil
+}
 
 // listClaims lists the claims (ownership markers) in the bucket and compares them with the log. If they indicate a
 // conflict or a wrong bucket, it confirms that this node is still the leader, because a legitimate successor's claims
 // would look the same.
-func (u *Uploader) listClaims(ctx context.Context, leader leaderIdentity) (claimListing, error) {
-	if err := u.checkNotReplaced(ctx, leader.cluster); err != nil {
+func (g *Guard) listClaims(ctx context.Context, leader Leader) (claimListing, error) {
+	if err := g.CheckNotReplaced(ctx, leader.Cluster); err != nil {
 		if errors.Is(err, ErrConflict) {
-			u.suspend(leader.term)
+			g.opts.Suspend(leader.Term)
 		}
 		return claimListing{}, err
 	}
-	before := u.bucketState()
-	claims, err := repository.ListClaims(ctx, u.bucket(), leader.cluster)
+	before := g.bucketState()
+	claims, err := repository.ListClaims(ctx, g.bucket(), leader.Cluster)
 	if err != nil {
 		return claimListing{}, err
 	}
-	after := u.bucketState() // another goroutine may have renewed the claim during the request
+	after := g.bucketState() // another goroutine may have renewed the claim during the request
 	var listing claimListing
 	for _, claim := range claims {
 		if !after.Knows(claim) {
@@ -148,16 +204,16 @@ func (u *Uploader) listClaims(ctx context.Context, leader leaderIdentity) (claim
 		listing.foreign = nil
 	}
 	if listing.err() != nil {
-		return listing, u.confirmLeadership(ctx, leader.term)
+		return listing, g.ConfirmLeadership(ctx, leader.Term)
 	}
 	return listing, nil
 }
 
-// checkBucketOwnership verifies that this is the right bucket, and that no clone of the cluster writes to it. To do so,
-// it lists the claims: the marker objects that each leader writes to its bucket. If the check fails, it returns an
-// error and suspends all work on the bucket, until [Uploader.Ship] has examined it again.
-func (u *Uploader) checkBucketOwnership(ctx context.Context, leader leaderIdentity) error {
-	listing, err := u.listClaims(ctx, leader)
+// Check verifies that this is the right bucket, and that no clone of the cluster writes to it. To do so, it lists the
+// claims: the marker objects that each leader writes to its bucket. If the check fails, it returns an error and calls
+// Options.Suspend.
+func (g *Guard) Check(ctx context.Context, leader Leader) error {
+	listing, err := g.listClaims(ctx, leader)
 	if err != nil {
 		return err
 	}
@@ -166,39 +222,33 @@ func (u *Uploader) checkBucketOwnership(ctx context.Context, leader leaderIdenti
 	}
 	// A clean listing is not enough. While the caller was working, the log may have recorded a conflict with a clone,
 	// and an operator may then have deleted the clone's claims. So check the log too.
-	if err := cmp.Or(listing.err(), conflictErrors[u.bucketState().Conflict]); err != nil {
-		u.suspend(leader.term)
+	if err := cmp.Or(listing.err(), g.Conflict()); err != nil {
+		g.opts.Suspend(leader.Term)
 		return err
 	}
-	u.updateInTerm(leader.term, func(p *progress) { p.ownerCheckedAt = u.opts.Now() })
+	g.opts.Verified(leader.Term)
 	return nil
 }
 
-// checkBucketStillClaimed verifies that our own claim (ownership marker) is still in the bucket, which is cheaper than
+// CheckStillClaimed verifies that our own claim (ownership marker) is still in the bucket, which is cheaper than
 // listing all claims. It detects a wrong bucket and a takeover by a copy of the cluster, but not a copy that has only
 // added its claim next to ours.
-func (u *Uploader) checkBucketStillClaimed(ctx context.Context, leader leaderIdentity) error {
-	found, err := repository.Exists(ctx, u.bucket(), u.bucketState().Current.Key(leader.cluster))
+func (g *Guard) CheckStillClaimed(ctx context.Context, leader Leader) error {
+	found, err := repository.Exists(ctx, g.bucket(), g.bucketState().Current.Key(leader.Cluster))
 	if found || err != nil {
 		return err
 	}
-	return u.checkBucketOwnership(ctx, leader)
-}
-
-// suspend pauses all uploads and deletions, unless the given Raft term is already over. They continue when
-// [Uploader.Ship] has verified again that the bucket belongs to this cluster.
-func (u *Uploader) suspend(term uint64) {
-	u.updateInTerm(term, func(p *progress) { p.ownsBucket = false })
+	return g.Check(ctx, leader)
 }
 
 // commitBucketState durably commits a new version of the record of who owns the bucket to the Raft log. state must be a
 // modified copy of the latest version. It fails if the leader's term is over.
-func (u *Uploader) commitBucketState(ctx context.Context, leader leaderIdentity, state *catalog.BucketState) error {
+func (g *Guard) commitBucketState(ctx context.Context, leader Leader, state *catalog.BucketState) error {
 	state.Version++
-	if err := u.opts.Node.Append(ctx, core.NewControl(catalog.SetBucketState(*state, leader.term))); err != nil {
+	if err := g.opts.Node.Append(ctx, core.NewControl(catalog.SetBucketState(*state, leader.Term))); err != nil {
 		return fmt.Errorf("append the claim of the bucket to the log: %w", err)
 	}
-	return u.syncLog()
+	return g.opts.SyncLog()
 }
 
 // pruneAnnouncedClaims keeps state.Announced from growing forever. Each leader marks the bucket with objects called
@@ -219,24 +269,24 @@ func pruneAnnouncedClaims(state *catalog.BucketState, listing claimListing) {
 // writeClaim writes a new claim, an object that marks the bucket as this leader's. It announces the claim in the Raft
 // log first. In the opposite order, a crash could leave a claim that the log does not know, which would look like that
 // of a second writer.
-func (u *Uploader) writeClaim(
-	ctx context.Context, leader leaderIdentity, state *catalog.BucketState,
+func (g *Guard) writeClaim(
+	ctx context.Context, leader Leader, state *catalog.BucketState,
 ) (claim repository.Claim, err error) {
 	// A claim's serial is the version of the state that announces it.
-	claim = repository.Claim{Writer: leader.writerID, Serial: state.Version}
+	claim = repository.Claim{Writer: leader.WriterID, Serial: state.Version}
 	if slices.Contains(state.Announced, claim) {
 		// An earlier attempt announced the claim, but failed to upload it. Reuse it, or else a bucket that rejects
 		// uploads would make the log grow with each attempt.
-		err = u.syncLog()
+		err = g.opts.SyncLog()
 	} else {
 		claim.Serial = state.Version + 1 // the version that is about to be committed
 		state.Announced = replaceWritersClaim(state.Announced, claim)
-		err = u.commitBucketState(ctx, leader, state)
+		err = g.commitBucketState(ctx, leader, state)
 	}
 	if err != nil {
 		return claim, err
 	}
-	return claim, repository.WriteClaim(ctx, u.bucket(), leader.cluster, claim)
+	return claim, repository.WriteClaim(ctx, g.bucket(), leader.Cluster, claim)
 }
 
 // replaceWritersClaim returns a copy of claims that ends with newest, and has no other claim of the same writer.
@@ -255,15 +305,15 @@ type claimRenewal struct {
 // renewClaim replaces the cluster's claim, the object that marks the bucket as ours. It writes a new claim, and checks
 // that the bucket has no claims of others. Then it commits the new claim to the Raft log, which clears any recorded
 // conflict. It returns our earlier claims that are still in the bucket.
-func (u *Uploader) renewClaim(
-	ctx context.Context, leader leaderIdentity, renewal claimRenewal,
+func (g *Guard) renewClaim(
+	ctx context.Context, leader Leader, renewal claimRenewal,
 ) (earlier []repository.Claim, err error) {
 	state := renewal.state
-	claim, err := u.writeClaim(ctx, leader, &state)
+	claim, err := g.writeClaim(ctx, leader, &state)
 	if err != nil {
 		return nil, err
 	}
-	listing, err := u.listClaims(ctx, leader)
+	listing, err := g.listClaims(ctx, leader)
 	if err != nil {
 		return nil, err
 	}
@@ -273,29 +323,54 @@ func (u *Uploader) renewClaim(
 	previousClaimLost := listing.currentMissing && !renewal.newBucket
 	listing.currentMissing = newClaimMissing || previousClaimLost
 	if err := listing.err(); err != nil {
-		u.suspend(leader.term)
+		g.opts.Suspend(leader.Term)
 		return nil, err
 	}
 	state = catalog.BucketState{
 		Version:      state.Version,
 		Announced:    state.Announced,
 		Current:      claim,
-		Term:         leader.term,
+		Term:         leader.Term,
 		NewestObject: renewal.newestObject,
 	}
-	if err := u.commitBucketState(ctx, leader, &state); err != nil {
+	if err := g.commitBucketState(ctx, leader, &state); err != nil {
 		return nil, err
 	}
 	return listing.ours[:position], nil
 }
 
+// AskFollowersToConfirm asks the followers to check that they can see the newest uploaded object, before any node
+// deletes its local copy of the records. The request travels in a new claim: a marker of ownership that the leader
+// writes to the bucket and records in the log. It does nothing if the current claim already names the object.
+func (g *Guard) AskFollowersToConfirm(ctx context.Context, leader Leader, newest repository.TieredID) error {
+	state := g.bucketState()
+	if state.Conflict != catalog.NoConflict { // renewing the claim would clear the conflict
+		return conflictErrors[state.Conflict]
+	}
+	if state.NewestObject == newest {
+		return nil
+	}
+	// Look for other writers first. A clone of this running machine would write the very same claim, so the two could
+	// not be told apart afterwards.
+	if err := g.Check(ctx, leader); err != nil {
+		return err
+	}
+	earlier, err := g.renewClaim(ctx, leader, claimRenewal{state: state, newestObject: newest})
+	if len(earlier) > maxOldClaims {
+		// Delete the outdated claims, except the last one, which concurrent checks may still look for.
+		// An error is harmless, because the next renewal tries again.
+		_ = repository.DeleteClaims(ctx, g.bucket(), leader.Cluster, earlier[:len(earlier)-1])
+	}
+	return err
+}
+
 // saveConflict records in the log that a clone of this cluster writes to the same bucket, and returns the error for the
 // most severe such conflict so far. It also warns the clone, by writing a claim (an ownership marker in the bucket)
 // that the clone does not recognize.
-func (u *Uploader) saveConflict(
-	ctx context.Context, leader leaderIdentity, claims claimListing, found catalog.Conflict,
+func (g *Guard) saveConflict(
+	ctx context.Context, leader Leader, claims claimListing, found catalog.Conflict,
 ) error {
-	state := u.bucketState()
+	state := g.bucketState()
 	worsened := found > state.Conflict
 	// One warning is enough, unless the conflict gets worse: a newer clone may recognize all our earlier claims.
 	alreadyWarned := state.Conflict != catalog.NoConflict && !worsened && claims.hasOwnClaimAfter(state.Current)
@@ -306,13 +381,13 @@ func (u *Uploader) saveConflict(
 	switch {
 	case !alreadyWarned && !mayBeUnmounted:
 		pruneAnnouncedClaims(&state, claims)
-		leader.writerID = u.opts.Random()          // a clone of this running machine would have our old id too
-		_, err = u.writeClaim(ctx, leader, &state) // also commits state
+		leader.WriterID = g.opts.Random()          // a clone of this running machine would have our old id too
+		_, err = g.writeClaim(ctx, leader, &state) // also commits state
 	case worsened:
-		err = u.commitBucketState(ctx, leader, &state)
+		err = g.commitBucketState(ctx, leader, &state)
 	}
 	// Once the conflict is in the log, it is reported even if the claim could not be written.
-	if err != nil && u.bucketState().Conflict == catalog.NoConflict {
+	if err != nil && g.bucketState().Conflict == catalog.NoConflict {
 		return err
 	}
 	return conflictErrors[state.Conflict]
