@@ -22,10 +22,10 @@ import (
 // reconcileObjects compares the tiered objects in the bucket with the catalog. It deletes those that no reader or
 // restore needs, and notes the needed ones that are missing. It runs once after each periodic listing of the bucket,
 // and again when a missing object has reappeared or is no longer needed.
-func (u *Uploader) reconcileObjects(ctx context.Context, p progress) error {
-	tiering := &u.tierer
+func (tiering *tierer) reconcileObjects(ctx context.Context, p progress) error {
+	u := tiering.u
 	hasNewListing := tiering.reconciledListing != p.listingCount
-	if !hasNewListing && !u.missingHasChanged(ctx) {
+	if !hasNewListing && !tiering.missingHasChanged(ctx) {
 		return nil
 	}
 	// Only objects that were uploaded before the backup's restore window may be deleted.
@@ -40,14 +40,14 @@ func (u *Uploader) reconcileObjects(ctx context.Context, p progress) error {
 	if err := u.claims.Check(ctx, p.Leader); err != nil {
 		return err
 	}
-	if err := u.findAbsent(listed); err != nil {
+	if err := tiering.findAbsent(listed); err != nil {
 		return err
 	}
-	u.findAbsentForRestores(listed, p.oldestBackupEndIndex)
+	tiering.findAbsentForRestores(listed, p.oldestBackupEndIndex)
 	if planted.Bug("unknown object deleted at once") { // a deliberate bug, only in test builds
 		oldEnough = slices.SortedFunc(maps.Keys(listed), repository.TieredID.Compare)
 	}
-	if err := u.collectGarbage(ctx, p, listed, oldEnough); err != nil {
+	if err := tiering.collectGarbage(ctx, p, listed, oldEnough); err != nil {
 		return err
 	}
 	tiering.reconciledListing = p.listingCount
@@ -59,11 +59,10 @@ func (u *Uploader) reconcileObjects(ctx context.Context, p progress) error {
 //
 // The candidates are the objects in the bucket that are older than the backup's retention. The entry never removes a
 // younger one.
-func (u *Uploader) collectGarbage(
+func (tiering *tierer) collectGarbage(
 	ctx context.Context, p progress, listed repository.TieredSizes, candidates []repository.TieredID,
 ) error {
-	tiering := &u.tierer
-	metadata := u.opts.Node.Catalog()
+	metadata := tiering.u.opts.Node.Catalog()
 	earliestRestorableIndex := p.window.earliestIndex
 	// Spare the objects that may still be added to the catalog: a later leader's, and our own pending uploads.
 	candidates = slices.DeleteFunc(candidates, func(id repository.TieredID) bool {
@@ -79,7 +78,7 @@ func (u *Uploader) collectGarbage(
 		return nil
 	}
 	entry := core.NewControl(catalog.CollectGarbage(earliestRestorableIndex))
-	if err := u.opts.Node.Append(ctx, entry); err != nil {
+	if err := tiering.u.opts.Node.Append(ctx, entry); err != nil {
 		return err
 	}
 	// An earlier request to add a candidate to the catalog cannot take effect after this entry. So the candidates that
@@ -88,13 +87,14 @@ func (u *Uploader) collectGarbage(
 	if err != nil {
 		return err
 	}
-	return u.deleteObjects(ctx, p.Leader, listed, orphans)
+	return tiering.deleteObjects(ctx, p.Leader, listed, orphans)
 }
 
 // deleteObjects deletes tiered objects after verifying that this cluster is still the bucket's only writer.
-func (u *Uploader) deleteObjects(
+func (tiering *tierer) deleteObjects(
 	ctx context.Context, leader claim.Leader, listed repository.TieredSizes, ids []repository.TieredID,
 ) error {
+	u := tiering.u
 	if len(ids) == 0 {
 		return nil
 	}
@@ -113,9 +113,8 @@ func (u *Uploader) deleteObjects(
 // findAbsent finds the tiered objects that readers need, but that are damaged or not in the bucket's listing. If
 // --former-bucket names a bucket that the cluster used earlier, it queues them to be copied from there. Otherwise it
 // reports them as missing.
-func (u *Uploader) findAbsent(listed repository.TieredSizes) error {
-	tiering := &u.tierer
-	all, err := u.opts.Node.Catalog().Objects().AllLive()
+func (tiering *tierer) findAbsent(listed repository.TieredSizes) error {
+	all, err := tiering.u.opts.Node.Catalog().Objects().AllLive()
 	if err != nil {
 		return err
 	}
@@ -124,10 +123,10 @@ func (u *Uploader) findAbsent(listed repository.TieredSizes) error {
 	for _, objects := range all {
 		for _, o := range objects {
 			err := cmp.Or(listed.Check(&o.Tiered), tiering.damagedKeys.Check(o.Key()))
-			if err != nil && len(u.buckets().FormerBuckets) > 0 {
+			if err != nil && len(tiering.u.buckets().FormerBuckets) > 0 {
 				tiering.toCopy = append(tiering.toCopy, o)
 			} else if err != nil {
-				u.noteMissing(&o, err)
+				tiering.noteMissing(&o, err)
 			}
 		}
 	}
@@ -137,16 +136,16 @@ func (u *Uploader) findAbsent(listed repository.TieredSizes) error {
 // findAbsentForRestores completes the backup after a move to a new bucket. A restore to an earlier time needs tiered
 // objects that have expired since. Those that are not listed in the new bucket are queued to be copied from a former
 // one. oldestBackupEnd is the entry index at which the oldest base backup ends.
-func (u *Uploader) findAbsentForRestores(listed repository.TieredSizes, oldestBackupEnd uint64) {
-	if len(u.buckets().FormerBuckets) == 0 {
+func (tiering *tierer) findAbsentForRestores(listed repository.TieredSizes, oldestBackupEnd uint64) {
+	if len(tiering.u.buckets().FormerBuckets) == 0 {
 		return
 	}
 	if oldestBackupEnd == 0 {
 		oldestBackupEnd = math.MaxUint64 // without a backup, no expired object is needed
 	}
-	for _, o := range u.opts.Node.Catalog().Objects().ExpiredAfter(oldestBackupEnd) {
+	for _, o := range tiering.u.opts.Node.Catalog().Objects().ExpiredAfter(oldestBackupEnd) {
 		if listed.Check(&o.Tiered) != nil {
-			u.tierer.toCopy = append(u.tierer.toCopy, o)
+			tiering.toCopy = append(tiering.toCopy, o)
 		}
 	}
 }
@@ -159,22 +158,22 @@ type missingObject struct {
 
 // isLive reports whether a tiered object still has readable records: its partition exists, and the object ends after
 // the log start offset.
-func (u *Uploader) isLive(o *catalog.Object) bool {
-	_, start, exists := u.opts.Node.Catalog().Policy(o.Partition)
+func (tiering *tierer) isLive(o *catalog.Object) bool {
+	_, start, exists := tiering.u.opts.Node.Catalog().Policy(o.Partition)
 	return exists && start < o.End
 }
 
 // missingHasChanged reports whether the warning about missing tiered objects may be out of date, so that the bucket
 // should be listed again early. It tests only the first missing object. That may have expired, or have reappeared, for
 // example because the operator has mounted its bucket.
-func (u *Uploader) missingHasChanged(ctx context.Context) bool {
-	tiering := &u.tierer
+func (tiering *tierer) missingHasChanged(ctx context.Context) bool {
+	u := tiering.u
 	if len(tiering.missing) == 0 || u.opts.Now()-tiering.missingCheckedAt < u.opts.recheckInterval() {
 		return false
 	}
 	tiering.missingCheckedAt = u.opts.Now()
 	first := &tiering.missing[0]
-	if !u.isLive(&first.Object) {
+	if !tiering.isLive(&first.Object) {
 		return true
 	}
 	// An error can be ignored, because a later call checks again.
@@ -185,34 +184,35 @@ func (u *Uploader) missingHasChanged(ctx context.Context) bool {
 
 // noteMissing records that a tiered object is missing or damaged, so that the node's status reports it. It ignores
 // objects whose records have expired. Only the first missing object is logged.
-func (u *Uploader) noteMissing(o *catalog.Object, err error) {
-	if !u.isLive(o) {
+func (tiering *tierer) noteMissing(o *catalog.Object, err error) {
+	u := tiering.u
+	if !tiering.isLive(o) {
 		return
 	}
 	err = fmt.Errorf("%s: %w", u.opts.Node.Catalog().Objects().Describe(o), err)
-	if len(u.tierer.missing) == 0 {
+	if len(tiering.missing) == 0 {
 		u.opts.Logger.Error("tiered records are missing from the bucket", "bucket", u.bucket().String(), "err", err)
 	}
-	u.tierer.missing = append(u.tierer.missing, missingObject{*o, err})
+	tiering.missing = append(tiering.missing, missingObject{*o, err})
 }
 
 // copyFromFormerBuckets copies up to Options.Parallel tiered objects from the cluster's former buckets to the current
 // one, and reports whether there is more to do.
-func (u *Uploader) copyFromFormerBuckets(ctx context.Context) (bool, error) {
-	tiering := &u.tierer
+func (tiering *tierer) copyFromFormerBuckets(ctx context.Context) (bool, error) {
+	u := tiering.u
 	if len(tiering.toCopy) == 0 {
 		return false, nil
 	}
 	// The operator will delete the former bucket afterwards, so first make sure that the other nodes can read the new
 	// one. A majority must have found the leader's claim there, which is the object that marks the bucket as ours.
 	if !tiering.bucketShared {
-		return u.majoritySeesClaim(ctx)
+		return tiering.majoritySeesClaim(ctx)
 	}
 	if err := u.claims.CheckStillClaimed(ctx, tiering.Leader); err != nil {
 		return false, err
 	}
 	next := tiering.toCopy[:min(len(tiering.toCopy), u.opts.Parallel)]
-	errs := u.runParallel(len(next), func(i int) error { return u.copyObject(ctx, &next[i].Tiered) })
+	errs := tiering.runParallel(len(next), func(i int) error { return tiering.copyObject(ctx, &next[i].Tiered) })
 	// Look for the claim again, and then for the copies: the bucket may have been without its volume for a while.
 	if err := u.claims.CheckStillClaimed(ctx, tiering.Leader); err != nil {
 		return false, err
@@ -221,10 +221,10 @@ func (u *Uploader) copyFromFormerBuckets(ctx context.Context) (bool, error) {
 	var failed error
 	for i, err := range errs {
 		if err == nil {
-			err = u.checkCopied(ctx, next[i].Key())
+			err = tiering.checkCopied(ctx, next[i].Key())
 		}
 		if errors.Is(err, repository.ErrMissing) || errors.Is(err, repository.ErrDamaged) {
-			u.noteMissing(&next[i], err)
+			tiering.noteMissing(&next[i], err)
 		} else if err != nil {
 			// The error may be temporary, so queue the object again.
 			tiering.toCopy = append(tiering.toCopy, next[i])
@@ -235,8 +235,8 @@ func (u *Uploader) copyFromFormerBuckets(ctx context.Context) (bool, error) {
 }
 
 // checkCopied returns an error if the bucket does not have an object that was just copied to it.
-func (u *Uploader) checkCopied(ctx context.Context, key string) error {
-	found, err := repository.Exists(ctx, u.bucket(), key)
+func (tiering *tierer) checkCopied(ctx context.Context, key string) error {
+	found, err := repository.Exists(ctx, tiering.u.bucket(), key)
 	if err == nil && !found {
 		return fmt.Errorf("%s has vanished from the bucket after it was copied", key)
 	}
@@ -245,13 +245,14 @@ func (u *Uploader) checkCopied(ctx context.Context, key string) error {
 
 // copyObject copies a tiered object to the current bucket from one that the cluster used earlier, for example before a
 // restore.
-func (u *Uploader) copyObject(ctx context.Context, o *repository.Tiered) error {
+func (tiering *tierer) copyObject(ctx context.Context, o *repository.Tiered) error {
+	u := tiering.u
 	pace := func(bytes int) { u.opts.Tier.Pace(ctx, bytes) }
 	former := repository.WithFallbacks(u.buckets().FormerBuckets...)
 	if err := repository.CopyTiered(ctx, former, u.bucket(), o, u.transferOptions(1, pace)); err != nil {
 		return err
 	}
-	if u.tierer.damagedKeys[o.Key()] {
+	if tiering.damagedKeys[o.Key()] {
 		// The copy has replaced a damaged object, whose size is counted already. Clear the object's damage marker.
 		return repository.SetDamageMarker(ctx, u.bucket(), o.Key(), false)
 	}

@@ -207,7 +207,8 @@ func (u *Uploader) restartGenerations(ctx context.Context, term uint64, newBucke
 
 // raiseGenerationIfDue begins a new generation from time to time while stubs arrive, so that old folders can be
 // deleted.
-func (u *Uploader) raiseGenerationIfDue(ctx context.Context) error {
+func (tiering *tierer) raiseGenerationIfDue(ctx context.Context) error {
+	u := tiering.u
 	interval := max(regularListingInterval(u.backupRetention())/generationsPerListing, u.opts.Interval)
 	a := &u.admission
 	a.mu.Lock()
@@ -216,7 +217,7 @@ func (u *Uploader) raiseGenerationIfDue(ctx context.Context) error {
 	if !due {
 		return nil
 	}
-	if err := u.opts.Node.Append(ctx, core.NewControl(catalog.RaiseGeneration(u.tierer.Term))); err != nil {
+	if err := u.opts.Node.Append(ctx, core.NewControl(catalog.RaiseGeneration(tiering.Term))); err != nil {
 		return err
 	}
 	oldest := catalog.OldestAccepted(u.opts.Node.Catalog().Objects().Generation().Current)
@@ -246,7 +247,7 @@ func (u *Uploader) floors(ctx context.Context) (repository.Floors, error) {
 		// A topic that salvage has recovered begins with stubs that name the folders of its former topic.
 		folderTopics := map[uint32]bool{t.Partitions[0]: true}
 		for _, partition := range t.Partitions {
-			first, found, err := u.firstStub(ctx, partition, fromStart)
+			first, found, err := firstStub(ctx, u.opts.Node, partition, fromStart)
 			if err != nil {
 				return repository.Floors{}, err
 			}
@@ -269,24 +270,25 @@ func (u *Uploader) floors(ctx context.Context) (repository.Floors, error) {
 
 // reconcileBundles runs once after each listing of the bucket. It looks for missing bundles in a sample, and deletes
 // the folders that no base backup needs.
-func (u *Uploader) reconcileBundles(ctx context.Context, p progress) error {
-	keeper := &u.tierer.bundles
+func (tiering *tierer) reconcileBundles(ctx context.Context, p progress) error {
+	u := tiering.u
+	keeper := &tiering.bundles
 	if keeper.reconciledListing == p.listingCount || u.opts.Node.Catalog().Level() < catalog.DirectLevel {
 		return nil
 	}
 	if keeper.compared {
-		lost, _, err := u.findLostBundles(ctx, u.bucket())
+		lost, _, err := findLostBundles(ctx, u.opts.Node, u.bucket())
 		if err != nil {
 			return err
 		}
 		if len(lost) > 0 || keeper.missing != nil {
-			if err := u.setIncomplete(ctx, true); err != nil {
+			if err := tiering.setIncomplete(ctx, true); err != nil {
 				return err
 			}
 			keeper.compared = false
 		}
 	}
-	if err := u.deleteFolders(ctx, p); err != nil {
+	if err := tiering.deleteFolders(ctx, p); err != nil {
 		return err
 	}
 	keeper.reconciledListing = p.listingCount
@@ -294,7 +296,8 @@ func (u *Uploader) reconcileBundles(ctx context.Context, p progress) error {
 }
 
 // deleteFolders deletes the folders of bundles that are below the floors of all base backups.
-func (u *Uploader) deleteFolders(ctx context.Context, p progress) error {
+func (tiering *tierer) deleteFolders(ctx context.Context, p progress) error {
+	u := tiering.u
 	if p.window == (restoreWindow{}) {
 		return nil
 	}

@@ -60,17 +60,17 @@ func fromStart(u catalog.Usage) uint64     { return u.Start }
 func fromLastBatch(u catalog.Usage) uint64 { return max(u.Start+1, u.End) - 1 }
 
 // firstStub returns a partition's first stub from some offset on. A partition that has been deleted has none.
-func (u *Uploader) firstStub(
-	ctx context.Context, number uint32, from func(catalog.Usage) uint64,
+func firstStub(
+	ctx context.Context, node Node, number uint32, from func(catalog.Usage) uint64,
 ) (stub partition.Stub, found bool, err error) {
-	usage, err := u.opts.Node.Catalog().Usage(number)
+	usage, err := node.Catalog().Usage(number)
 	if errors.Is(err, catalog.ErrUnknown) {
 		return stub, false, nil
 	}
 	if err != nil {
 		return stub, false, err
 	}
-	for stub, err := range u.opts.Node.Partitions().Stubs(ctx, number, from(usage), usage.End) {
+	for stub, err := range node.Partitions().Stubs(ctx, number, from(usage), usage.End) {
 		return stub, err == nil, err
 	}
 	return stub, false, nil
@@ -78,14 +78,14 @@ func (u *Uploader) firstStub(
 
 // sampleBundles returns the bundles of the first stubs that the searches find in the direct partitions, each with the
 // name of its topic.
-func (u *Uploader) sampleBundles(
-	ctx context.Context, searches ...func(catalog.Usage) uint64,
+func sampleBundles(
+	ctx context.Context, node Node, searches ...func(catalog.Usage) uint64,
 ) (sample []sampledBundle, err error) {
 	seen := map[batch.BundleID]bool{}
-	for _, t := range u.opts.Node.Catalog().Objects().DirectTopics().Topics {
+	for _, t := range node.Catalog().Objects().DirectTopics().Topics {
 		for _, number := range t.Partitions {
 			for _, from := range searches {
-				stub, found, err := u.firstStub(ctx, number, from)
+				stub, found, err := firstStub(ctx, node, number, from)
 				if err != nil {
 					return nil, err
 				}
@@ -106,8 +106,8 @@ type sampledBundle struct {
 
 // findLostBundles looks in a bucket for the bundles of each direct partition's first and last stub. It returns an error
 // for each one that is missing and has no loss marker, and how many it has looked for.
-func (u *Uploader) findLostBundles(ctx context.Context, in bucket.Bucket) (lost []error, all int, err error) {
-	sample, err := u.sampleBundles(ctx, fromStart, fromLastBatch)
+func findLostBundles(ctx context.Context, node Node, in bucket.Bucket) (lost []error, all int, err error) {
+	sample, err := sampleBundles(ctx, node, fromStart, fromLastBatch)
 	for _, b := range sample {
 		err := repository.CheckBundleOrMarker(ctx, in, b.BundleID)
 		if errors.Is(err, repository.ErrMissing) {
@@ -121,7 +121,7 @@ func (u *Uploader) findLostBundles(ctx context.Context, in bucket.Bucket) (lost 
 
 // isNewestBundleMissing reports whether the bucket is missing the newest bundle, as an outdated copy of it is.
 func (u *Uploader) isNewestBundleMissing(ctx context.Context) (bool, error) {
-	sample, err := u.sampleBundles(ctx, fromLastBatch)
+	sample, err := sampleBundles(ctx, u.opts.Node, fromLastBatch)
 	if len(sample) == 0 {
 		return false, err
 	}
@@ -136,34 +136,35 @@ func (u *Uploader) isNewestBundleMissing(ctx context.Context) (bool, error) {
 }
 
 // setIncomplete records in the log whether the bucket may be missing bundles.
-func (u *Uploader) setIncomplete(ctx context.Context, incomplete bool) error {
-	if u.opts.Node.Catalog().Objects().Generation().Incomplete == incomplete {
+func (tiering *tierer) setIncomplete(ctx context.Context, incomplete bool) error {
+	if tiering.u.opts.Node.Catalog().Objects().Generation().Incomplete == incomplete {
 		return nil
 	}
-	return u.opts.Node.Append(ctx, core.NewControl(catalog.SetIncomplete(u.tierer.Term, incomplete)))
+	return tiering.u.opts.Node.Append(ctx, core.NewControl(catalog.SetIncomplete(tiering.Term, incomplete)))
 }
 
 // fillGaps does the next step towards a bucket that has all bundles, and reports whether there is more to do.
-func (u *Uploader) fillGaps(ctx context.Context) (more bool, err error) {
-	k := &u.tierer.bundles
+func (tiering *tierer) fillGaps(ctx context.Context) (more bool, err error) {
+	u := tiering.u
+	k := &tiering.bundles
 	metadata, hasFormers := u.opts.Node.Catalog().Objects(), len(u.buckets().FormerBuckets) > 0
 	if u.suspicion.takeRequest() {
 		k.compared, k.required = false, true
 	}
 	switch {
 	case len(k.toCopy) > 0:
-		return u.copyFolder(ctx)
+		return tiering.copyFolder(ctx)
 	case k.compared:
-		return u.lookForMissing(ctx)
+		return tiering.lookForMissing(ctx)
 	case !metadata.Generation().Incomplete && !hasFormers && !k.required && len(u.suspicion.suspects()) == 0:
 		k.compared = true
 		return false, nil
 	}
-	folders, first, err := u.findGaps(ctx)
+	folders, first, err := tiering.findGaps(ctx)
 	if err != nil {
 		return false, err
 	}
-	if err := u.setIncomplete(ctx, first != nil); err != nil {
+	if err := tiering.setIncomplete(ctx, first != nil); err != nil {
 		return false, err
 	}
 	if planted.Bug("inherited bundles not copied") {
@@ -174,7 +175,7 @@ func (u *Uploader) fillGaps(ctx context.Context) (more bool, err error) {
 		return true, nil
 	}
 	if first != nil {
-		first.inFormer = u.isFilled(ctx, first)
+		first.inFormer = tiering.isFilled(ctx, first)
 	}
 	if first != nil && k.missing == nil {
 		u.opts.Logger.Error("records of a direct topic are missing from the bucket, or damaged",
@@ -186,8 +187,8 @@ func (u *Uploader) fillGaps(ctx context.Context) (more bool, err error) {
 }
 
 // isFilled reports whether a configured bucket is known to have the batch of a gap, or its loss marker.
-func (u *Uploader) isFilled(ctx context.Context, g *gap) bool {
-	anyBucket := repository.WithFallbacks(u.buckets().Buckets()...)
+func (tiering *tierer) isFilled(ctx context.Context, g *gap) bool {
+	anyBucket := repository.WithFallbacks(tiering.u.buckets().Buckets()...)
 	if errors.Is(g.err, repository.ErrDamaged) {
 		return repository.CheckBatch(ctx, anyBucket, g.Stub.Stub) == nil
 	}
@@ -195,22 +196,24 @@ func (u *Uploader) isFilled(ctx context.Context, g *gap) bool {
 }
 
 // lookForMissing starts another comparison if the operator has put the missing bundle back, or trimmed past it.
-func (u *Uploader) lookForMissing(ctx context.Context) (more bool, _ error) {
-	k := &u.tierer.bundles
+func (tiering *tierer) lookForMissing(ctx context.Context) (more bool, _ error) {
+	u := tiering.u
+	k := &tiering.bundles
 	if k.missing == nil || u.opts.Now()-k.missingLookedAt < u.opts.Interval {
 		return false, nil
 	}
 	k.missingLookedAt = u.opts.Now()
 	usage, err := u.opts.Node.Catalog().Usage(k.missing.number)
 	removed := err != nil || usage.Start >= k.missing.End
-	k.compared = !removed && (k.missing.inFormer || !u.isFilled(ctx, k.missing))
+	k.compared = !removed && (k.missing.inFormer || !tiering.isFilled(ctx, k.missing))
 	return !k.compared, nil
 }
 
 // findGaps compares all live stubs with the cluster's own bucket. It returns the folders that are missing a bundle, and
 // the first gap.
-func (u *Uploader) findGaps(ctx context.Context) (folders []repository.Folder, first *gap, err error) {
-	c := u.newComparison(u.tierer.Leader)
+func (tiering *tierer) findGaps(ctx context.Context) (folders []repository.Folder, first *gap, err error) {
+	u := tiering.u
+	c := u.newComparison(tiering.Leader)
 	for _, t := range u.opts.Node.Catalog().Objects().DirectTopics().Topics {
 		if err := c.run(ctx, t); err != nil {
 			return nil, nil, err
@@ -226,7 +229,7 @@ func (u *Uploader) findGaps(ctx context.Context) (folders []repository.Folder, f
 // comparison compares the stubs of topics with the bucket. It advances through all partitions of a topic one generation
 // at a time, so that it needs the listings of only two folders at once.
 type comparison struct {
-	*Uploader
+	u      *Uploader
 	leader claim.Leader
 	// A listing does not show damage, so the comparison reads the batches of the suspects, or else of all bundles.
 	suspects map[batch.BundleID]bool
@@ -244,7 +247,7 @@ type comparison struct {
 
 func (u *Uploader) newComparison(leader claim.Leader) *comparison {
 	return &comparison{
-		Uploader: u, leader: leader, suspects: u.suspicion.suspects(), suspectsWithGaps: map[batch.BundleID]bool{},
+		u: u, leader: leader, suspects: u.suspicion.suspects(), suspectsWithGaps: map[batch.BundleID]bool{},
 	}
 }
 
@@ -253,7 +256,7 @@ func (c *comparison) run(ctx context.Context, topic catalog.Topic) error {
 	// The bundles of these ranges were uploaded before any of the listings.
 	unread := make([]catalog.Usage, len(c.topic.Partitions))
 	for i, number := range c.topic.Partitions {
-		unread[i], _ = c.opts.Node.Catalog().Usage(number) // it is empty if the topic has just been deleted
+		unread[i], _ = c.u.opts.Node.Catalog().Usage(number) // it is empty if the topic has just been deleted
 	}
 	const none = math.MaxUint64
 	for generation := uint64(0); generation != none; {
@@ -261,7 +264,7 @@ func (c *comparison) run(ctx context.Context, topic catalog.Topic) error {
 		for i, number := range c.topic.Partitions {
 			from := unread[i].Start
 			unread[i].Start = unread[i].End
-			for stub, err := range c.opts.Node.Partitions().Stubs(ctx, number, from, unread[i].End) {
+			for stub, err := range c.u.opts.Node.Partitions().Stubs(ctx, number, from, unread[i].End) {
 				if err == nil && stub.Bundle.Generation > generation {
 					next, unread[i].Start = min(next, stub.Bundle.Generation), stub.Offset
 					break
@@ -291,7 +294,7 @@ func (c *comparison) list(ctx context.Context, folder repository.Folder) error {
 	if err := c.checkClaim(ctx); err != nil {
 		return err
 	}
-	objects, err := c.bucket().List(ctx, folder.String(), "")
+	objects, err := c.u.bucket().List(ctx, folder.String(), "")
 	if err != nil {
 		return err
 	}
@@ -304,15 +307,15 @@ func (c *comparison) list(ctx context.Context, folder repository.Folder) error {
 
 // checkClaim is like [claim.Guard.CheckStillClaimed], but also fails if the claim is missing at first and then returns.
 func (c *comparison) checkClaim(ctx context.Context) error {
-	current := c.bucketState().Current
-	found, err := repository.Exists(ctx, c.bucket(), current.Key(c.leader.Cluster))
+	current := c.u.bucketState().Current
+	found, err := repository.Exists(ctx, c.u.bucket(), current.Key(c.leader.Cluster))
 	if found || err != nil {
 		return err
 	}
-	if c.bucketState().Current != current { // the leader has just renewed it
+	if c.u.bucketState().Current != current { // the leader has just renewed it
 		return c.checkClaim(ctx)
 	}
-	return cmp.Or(c.claims.Check(ctx, c.leader), errors.New("the cluster's claim was missing for a moment"))
+	return cmp.Or(c.u.claims.Check(ctx, c.leader), errors.New("the cluster's claim was missing for a moment"))
 }
 
 // check notes a gap if the bucket does not have the batch of a stub in the partition with this index.
@@ -331,7 +334,7 @@ func (c *comparison) check(ctx context.Context, index int, stub partition.Stub) 
 	case !c.listed[folder][key]:
 		c.noteGap(index, stub, fmt.Errorf("%w: %s", repository.ErrMissing, key))
 	case c.readsAll || c.suspects[stub.Bundle]:
-		err := repository.CheckBatch(ctx, c.bucket(), stub.Stub)
+		err := repository.CheckBatch(ctx, c.u.bucket(), stub.Stub)
 		if !errors.Is(err, repository.ErrDamaged) {
 			return err
 		}
@@ -355,11 +358,11 @@ func (c *comparison) noteGap(index int, stub partition.Stub, err error) {
 }
 
 // copyFolder copies the next folder of bundles from the former buckets, and reports whether there is more to do.
-func (u *Uploader) copyFolder(ctx context.Context) (bool, error) {
-	tiering := &u.tierer
+func (tiering *tierer) copyFolder(ctx context.Context) (bool, error) {
+	u := tiering.u
 	// The operator will delete the former bucket afterwards, so the other nodes must be able to read the new one.
 	if !tiering.bucketShared {
-		return u.majoritySeesClaim(ctx)
+		return tiering.majoritySeesClaim(ctx)
 	}
 	if err := u.claims.CheckStillClaimed(ctx, tiering.Leader); err != nil {
 		return false, err

@@ -28,7 +28,7 @@ func (b *memBucket) replaceDuring(prefix string, further int, objects map[string
 func TestListingWithoutClaimShowsNoLoss(t *testing.T) {
 	s := startDirect(t)
 	require.NoError(t, s.appendStub(s.uploadBundle()))
-	require.NoError(t, s.setIncomplete(t.Context(), true))
+	require.NoError(t, s.tierer.setIncomplete(t.Context(), true))
 	s.tierer.bundles.compared = false
 	s.bucket.replaceDuring("list direct/", 2, map[string]storedObject{})
 	s.Tier(t.Context())

@@ -102,7 +102,7 @@ func TestRivalJustBeforeDeletion(t *testing.T) {
 func TestTopicDeletedDuringUpload(t *testing.T) {
 	s := startTiered(t)
 	const deleted = 5
-	o, err := s.uploadObject(t.Context(), repository.TieredID{Partition: deleted, Term: s.Term()},
+	o, err := s.tierer.uploadObject(t.Context(), repository.TieredID{Partition: deleted, Term: s.Term()},
 		&backlog{partition: deleted, endOffset: 1})
 	require.NoError(t, err)
 	require.Nil(t, o)
@@ -116,7 +116,7 @@ func TestUploadThatSentNothingDeletesNothing(t *testing.T) {
 	id := repository.TieredID{First: s.tieredEnd(), Term: s.Term()}
 	s.follows = true
 	requests := s.bucket.watch("", nil)
-	_, err := s.uploadObject(t.Context(), id, &backlog{startOffset: id.First, endOffset: id.First + 1})
+	_, err := s.tierer.uploadObject(t.Context(), id, &backlog{startOffset: id.First, endOffset: id.First + 1})
 	require.ErrorIs(t, err, core.ErrNotLeader)
 	require.Empty(t, *requests)
 }
@@ -126,7 +126,7 @@ func TestUnverifiedUploadIsDeleted(t *testing.T) {
 	s.appendRecord()
 	id := repository.TieredID{First: s.tieredEnd(), Term: s.Term()}
 	s.bucket.fail("get tier/")
-	_, err := s.uploadObject(t.Context(), id, &backlog{startOffset: id.First, endOffset: id.First + 1})
+	_, err := s.tierer.uploadObject(t.Context(), id, &backlog{startOffset: id.First, endOffset: id.First + 1})
 	require.ErrorIs(t, err, errDown)
 	require.NotContains(t, s.bucket.objects, id.Key())
 }
@@ -135,7 +135,7 @@ func TestUnverifiedUploadIsDeleted(t *testing.T) {
 func TestBacklogWithoutRecords(t *testing.T) {
 	s := startTiered(t)
 	b := &backlog{startOffset: 1, endOffset: 1, bytes: 100, due: true}
-	o, err := s.uploadObject(t.Context(), repository.TieredID{First: 1, Term: s.Term()}, b)
+	o, err := s.tierer.uploadObject(t.Context(), repository.TieredID{First: 1, Term: s.Term()}, b)
 	require.NoError(t, err)
 	require.Nil(t, o)
 	require.Equal(t, &backlog{startOffset: 1, endOffset: 1, waitingSince: s.clock.elapsed}, b)
@@ -147,7 +147,7 @@ func TestEachRunsInParallel(t *testing.T) {
 		want := []error{nil, errDown, nil}
 		var started sync.WaitGroup
 		started.Add(len(want))
-		require.Equal(t, want, new(Uploader).runParallel(len(want), func(i int) error {
+		require.Equal(t, want, (&tierer{u: new(Uploader)}).runParallel(len(want), func(i int) error {
 			started.Done()
 			started.Wait()
 			return want[i]

@@ -16,6 +16,8 @@ var ErrDifferentBuckets = errors.New("the nodes see different buckets: " +
 
 // follower schedules the checks with which a follower verifies that it sees the same bucket as the leader.
 type follower struct {
+	u *Uploader
+
 	claim     repository.Claim // the leader's ownership marker, which the last check looked for
 	nextCheck time.Duration
 	pause     time.Duration // between the last check and nextCheck
@@ -26,18 +28,18 @@ type follower struct {
 // checkBucketAsFollower checks that this follower sees the same bucket as the leader, by looking for the leader's claim
 // (ownership marker), and tells the leader the result. It checks each new claim, and then periodically, because a
 // network share can be unmounted at any time.
-func (u *Uploader) checkBucketAsFollower(ctx context.Context) {
-	f := &u.follower
+func (f *follower) checkBucketAsFollower(ctx context.Context) {
+	u := f.u
 	state := u.bucketState()
 	if state.Current != f.claim {
-		*f = follower{claim: state.Current}
+		*f = follower{u: u, claim: state.Current}
 	}
 	sightings := u.admission.claimSightings.Load()
 	isBack := f.failed && sightings > f.sightings // the upload of a bundle has found the claim since
 	if !state.Used() || u.opts.Now() < f.nextCheck && !isBack {
 		return
 	}
-	seen, err := u.findClaim(ctx, state)
+	seen, err := f.findClaim(ctx, state)
 	f.failed, f.sightings = !seen, sightings
 	if seen {
 		u.opts.Node.SawClaim(ctx, state.Current.Serial)
@@ -49,7 +51,7 @@ func (u *Uploader) checkBucketAsFollower(ctx context.Context) {
 		f.pause = min(max(2*f.pause, u.opts.retryDelay()), u.opts.recheckInterval())
 	}
 	f.nextCheck = u.opts.Now() + f.pause
-	if errors.Is(err, ErrDifferentBuckets) && !u.isCurrentClaim(ctx, state.Current) {
+	if errors.Is(err, ErrDifferentBuckets) && !f.isCurrentClaim(ctx, state.Current) {
 		return // the leader may have deleted the claim, because a later one has replaced it
 	}
 	u.recordResult(ctx, following, err)
@@ -57,7 +59,8 @@ func (u *Uploader) checkBucketAsFollower(ctx context.Context) {
 
 // findClaim lets a follower check that it uses the same bucket as the leader. It reports whether its bucket has the two
 // objects that the leader has named in the log: the leader's claim (ownership marker), and the newest tiered object.
-func (u *Uploader) findClaim(ctx context.Context, state catalog.BucketState) (bool, error) {
+func (f *follower) findClaim(ctx context.Context, state catalog.BucketState) (bool, error) {
+	u := f.u
 	if err := u.claims.CheckNotReplaced(ctx, u.cluster()); err != nil {
 		return false, err
 	}
@@ -80,7 +83,8 @@ func (u *Uploader) findClaim(ctx context.Context, state catalog.BucketState) (bo
 
 // isCurrentClaim catches up with the leader, and then reports whether claim is still the cluster's current ownership
 // marker in the bucket. It returns false if this node has become the leader.
-func (u *Uploader) isCurrentClaim(ctx context.Context, claim repository.Claim) bool {
+func (f *follower) isCurrentClaim(ctx context.Context, claim repository.Claim) bool {
+	u := f.u
 	_, err := u.opts.Node.ReadIndex(ctx)
 	return err == nil && u.opts.Node.Term() == notLeading && u.bucketState().Current == claim
 }

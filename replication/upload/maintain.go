@@ -38,6 +38,8 @@ var (
 // maintainer is the state with which [Uploader.Maintain] schedules bucket listings and base backups during one term.
 // Times are values of Options.Now.
 type maintainer struct {
+	u *Uploader
+
 	term            uint64
 	electedAt       time.Duration
 	listing         *repository.Contents // the last listing; nil makes the next attempt list the bucket
@@ -80,6 +82,7 @@ func (u *Uploader) Maintain(ctx context.Context) {
 	}
 	if m.term != p.Term {
 		*m = maintainer{
+			u:             u,
 			term:          p.Term,
 			electedAt:     u.opts.Now(),
 			baseBackupAt:  u.opts.Now(),
@@ -89,7 +92,7 @@ func (u *Uploader) Maintain(ctx context.Context) {
 	if u.opts.Now() < m.retryAt {
 		return
 	}
-	err := u.maintain(ctx, p)
+	err := m.maintain(ctx, p)
 	if errors.Is(err, errNoTime) && u.opts.Now()-m.electedAt < clockWait {
 		// The followers have not reported their clocks to the new leader yet. Retry without reporting an error.
 		m.listing = nil
@@ -107,26 +110,27 @@ func (u *Uploader) Maintain(ctx context.Context) {
 
 // maintain lists the bucket, deletes expired backups and makes a new base backup, each if it is due. The caller,
 // [Uploader.Maintain], retries after an error.
-func (u *Uploader) maintain(ctx context.Context, p progress) error {
-	m := &u.maintainer
+func (m *maintainer) maintain(ctx context.Context, p progress) error {
+	u := m.u
 	logMetrics := u.opts.Log.Metrics()
 	regularInterval := regularListingInterval(u.backupRetention())
 
 	listingRequested := m.listingRequests != p.listingRequests
 	listingDue := m.listing == nil || listingRequested || u.opts.Now()-m.listedAt >= u.listingInterval()
 	if listingDue || p.backupHasGap() {
-		return u.listAndRotateBackups(ctx, p, regularInterval)
+		return m.listAndRotateBackups(ctx, p, regularInterval)
 	}
 	// Between listings, only heavy appending justifies another base backup (a full copy of the log).
 	tooSoon := u.opts.Now()-m.baseBackupAt < regularInterval/baseBackupsPerListing
 	if tooSoon || !m.logOutgrewBaseBackup(logMetrics) {
 		return nil
 	}
-	return u.writeBaseBackup(ctx, p, evenIfUnchanged)
+	return m.writeBaseBackup(ctx, p, evenIfUnchanged)
 }
 
 // listAndRotateBackups lists the bucket, deletes the expired backups, and makes a new base backup if one is due.
-func (u *Uploader) listAndRotateBackups(ctx context.Context, p progress, listingInterval time.Duration) error {
+func (m *maintainer) listAndRotateBackups(ctx context.Context, p progress, listingInterval time.Duration) error {
+	u := m.u
 	// Use the lower bound of the nodes' clocks, so that one fast clock cannot expire backups early.
 	nowMillis, _ := u.opts.Node.Clocks(ctx)
 	if nowMillis == 0 {
@@ -134,18 +138,18 @@ func (u *Uploader) listAndRotateBackups(ctx context.Context, p progress, listing
 	}
 	now := time.UnixMilli(nowMillis)
 	storedBefore := u.storedBytes.Load()
-	damagedKeys, err := u.listBucket(ctx, p)
+	damagedKeys, err := m.listBucket(ctx, p)
 	if err != nil {
 		return err
 	}
-	u.maintainer.listingRequests = p.listingRequests
-	listing := u.maintainer.listing
+	m.listingRequests = p.listingRequests
+	listing := m.listing
 
 	// The error is returned only at the end, so that a bucket that refuses deletions still gets base backups.
-	window, pruneErr := u.prune(ctx, now)
+	window, pruneErr := m.prune(ctx, now)
 	// Set the counter to the listed size, without losing what was uploaded in the meantime.
 	u.storedBytes.Add(listing.Size() - storedBefore)
-	u.publishListing(listing)
+	m.publishListing(listing)
 	// Pass the listing on to the tasks that collect garbage and check for damage.
 	toScrub := &scrubList{objects: listing.DataObjects(), damagedKeys: damagedKeys, time: now}
 	u.updateInTerm(p.Term, func(p *progress) {
@@ -155,7 +159,7 @@ func (u *Uploader) listAndRotateBackups(ctx context.Context, p progress, listing
 		p.needsFolder = listing.NeedsFolder()
 		p.scrubList = toScrub
 	})
-	return cmp.Or(u.writeBaseIfDue(ctx, now, listingInterval), pruneErr)
+	return cmp.Or(m.writeBaseIfDue(ctx, now, listingInterval), pruneErr)
 }
 
 // listingInterval returns the time between two listings of the whole bucket. It is at most ScrubInterval, because the
@@ -174,11 +178,11 @@ func (u *Uploader) listingInterval() time.Duration {
 // In two cases it deletes nothing, and returns the zero window:
 //   - There is no such base backup. Objects that look unneeded may then belong to one whose manifest is missing.
 //   - No majority of the voters is configured with this Config.BackupRetention or a shorter one.
-func (u *Uploader) prune(ctx context.Context, now time.Time) (restoreWindow, error) {
-	listing := u.maintainer.listing
-	windowStart := now.Add(-u.opts.BackupRetention)
+func (m *maintainer) prune(ctx context.Context, now time.Time) (restoreWindow, error) {
+	listing := m.listing
+	windowStart := now.Add(-m.u.opts.BackupRetention)
 	oldestNeeded := oldestNeededBackup(listing, windowStart, now)
-	if oldestNeeded < 0 || !u.opts.Node.MayPruneBucket(ctx) {
+	if oldestNeeded < 0 || !m.u.opts.Node.MayPruneBucket(ctx) {
 		return restoreWindow{}, nil
 	}
 	err := listing.Prune(ctx, oldestNeeded, now)
@@ -187,29 +191,30 @@ func (u *Uploader) prune(ctx context.Context, now time.Time) (restoreWindow, err
 
 // writeBaseIfDue makes a base backup (a full copy of the log) if the continuous upload has missed entries, or if the
 // newest base backup is absent, interrupted, damaged or too old. listingInterval is the usual time between two calls.
-func (u *Uploader) writeBaseIfDue(ctx context.Context, now time.Time, listingInterval time.Duration) error {
-	listing := u.maintainer.listing
-	p := u.loadProgress()
-	if p.Term != u.maintainer.term {
+func (m *maintainer) writeBaseIfDue(ctx context.Context, now time.Time, listingInterval time.Duration) error {
+	listing := m.listing
+	p := m.u.loadProgress()
+	if p.Term != m.term {
 		return core.ErrNotLeader
 	}
 	if p.backupHasGap() || len(listing.BaseBackups) == 0 || listing.Interrupted() {
-		return u.writeBaseBackup(ctx, p, evenIfUnchanged)
+		return m.writeBaseBackup(ctx, p, evenIfUnchanged)
 	}
 	newest := listing.BaseBackups[len(listing.BaseBackups)-1]
 	if newest.Err != nil {
-		return u.writeBaseBackup(ctx, p, evenIfUnchanged)
+		return m.writeBaseBackup(ctx, p, evenIfUnchanged)
 	}
 	age := now.Sub(newest.Time).Abs() // a wrong clock may have dated the backup in the future
 	if age >= listingsPerBaseBackup*listingInterval {
-		return u.writeBaseBackup(ctx, p, onlyIfChanged)
+		return m.writeBaseBackup(ctx, p, onlyIfChanged)
 	}
 	return nil
 }
 
-// listBucket lists the whole bucket into u.maintainer.listing, and verifies that the backup there belongs to this log.
+// listBucket lists the whole bucket into m.listing, and verifies that the backup there belongs to this log.
 // It requests a new base backup if objects have been lost, and returns the keys that the scrub has marked as damaged.
-func (u *Uploader) listBucket(ctx context.Context, p progress) (repository.DamageMarkers, error) {
+func (m *maintainer) listBucket(ctx context.Context, p progress) (repository.DamageMarkers, error) {
+	u := m.u
 	listing, err := repository.List(ctx, u.bucket(), repository.Transfer{Parallel: u.parallelism(u.opts.Parallel)})
 	if err != nil {
 		return nil, err
@@ -251,8 +256,8 @@ func (u *Uploader) listBucket(ctx context.Context, p progress) (repository.Damag
 			"bucket", u.bucket().String(), "err", errors.Join(listing.Problems()...))
 		u.updateInTerm(p.Term, (*progress).beginGap)
 	}
-	u.maintainer.listing = listing
-	u.maintainer.listedAt = u.opts.Now()
+	m.listing = listing
+	m.listedAt = u.opts.Now()
 	// Rewrite the head object, which records how far the backup reaches, if it is lost or damaged.
 	if !listing.HasHead() {
 		return markers, repository.WriteHead(ctx, u.bucket(), p.Cluster, p.restorableEnd)
@@ -304,7 +309,8 @@ func oldestBackupEndIndex(c *repository.Contents) (index uint64) {
 
 // publishListing updates the uploader's status from the bucket listing c. It sets the times of the oldest and newest
 // base backups, and the first missing or damaged object.
-func (u *Uploader) publishListing(c *repository.Contents) {
+func (m *maintainer) publishListing(c *repository.Contents) {
+	u := m.u
 	var st Status
 	if ranges := c.Ranges(); len(ranges) > 0 {
 		st.OldestBaseBackup = ranges[0].BaseBackups[0].Time
@@ -320,8 +326,8 @@ func (u *Uploader) publishListing(c *repository.Contents) {
 }
 
 // writeBaseBackup uploads a snapshot of the whole log as a new base backup, from which a restore can start.
-func (u *Uploader) writeBaseBackup(ctx context.Context, p progress, mode baseBackupMode) error {
-	m := &u.maintainer
+func (m *maintainer) writeBaseBackup(ctx context.Context, p progress, mode baseBackupMode) error {
+	u := m.u
 	node := u.opts.Node
 	// Records that have moved to tiered storage are not in the snapshot. A restore finds them through the catalog (the
 	// metadata), so the catalog must know all of them first.
@@ -341,9 +347,9 @@ func (u *Uploader) writeBaseBackup(ctx context.Context, p progress, mode baseBac
 	if err != nil {
 		return err
 	}
-	u.setSnapshot(snap)
+	m.setSnapshot(snap)
 	defer snap.Release()
-	defer u.setSnapshot(nil)
+	defer m.setSnapshot(nil)
 	// The backup must not be dated earlier than the snapshot, so use the upper bound of the nodes' clocks.
 	_, nowMillis := node.Clocks(ctx)
 	if nowMillis == 0 {
@@ -353,7 +359,7 @@ func (u *Uploader) writeBaseBackup(ctx context.Context, p progress, mode baseBac
 		return err
 	}
 	source := repository.Source{Files: snap.Files(), ReadAt: func(file int, to []byte, offset int64) error {
-		if err := u.checkMayReadSnapshot(p.Term, snap); err != nil {
+		if err := m.checkMayReadSnapshot(p.Term, snap); err != nil {
 			return err
 		}
 		return snap.ReadAt(file, to, offset)
@@ -392,7 +398,8 @@ func (u *Uploader) writeBaseBackup(ctx context.Context, p progress, mode baseBac
 
 // checkMayReadSnapshot returns an error if a base backup must stop reading its snapshot: the node is no longer the
 // leader, or the disk is almost full and the snapshot keeps deleted files from being freed.
-func (u *Uploader) checkMayReadSnapshot(term uint64, snap *storage.Snapshot) error {
+func (m *maintainer) checkMayReadSnapshot(term uint64, snap *storage.Snapshot) error {
+	u := m.u
 	switch {
 	case u.opts.Node.Term() != term:
 		return core.ErrNotLeader
@@ -403,7 +410,8 @@ func (u *Uploader) checkMayReadSnapshot(term uint64, snap *storage.Snapshot) err
 }
 
 // setSnapshot records which snapshot of the log is being uploaded as a base backup (nil: none), for [Uploader.Status].
-func (u *Uploader) setSnapshot(snap *storage.Snapshot) {
+func (m *maintainer) setSnapshot(snap *storage.Snapshot) {
+	u := m.u
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	u.snapshot = snap

@@ -40,17 +40,17 @@ func (r *pendingObjects) has(id repository.TieredID) bool {
 // commitPendingObjects records the tiered objects that were just uploaded in the Raft log, which lets the nodes
 // delete their local copies. First, a majority of the voters must confirm that they see the newest of these objects in
 // the bucket. Until they have, commitPendingObjects returns false.
-func (u *Uploader) commitPendingObjects(ctx context.Context) (bool, error) {
-	tiering := &u.tierer
+func (tiering *tierer) commitPendingObjects(ctx context.Context) (bool, error) {
+	u := tiering.u
 	objects := tiering.pending.objects
 	if err := u.claims.AskFollowersToConfirm(ctx, tiering.Leader, objects[len(objects)-1].TieredID); err != nil {
 		return false, err
 	}
-	seen, err := u.majoritySeesClaim(ctx)
+	seen, err := tiering.majoritySeesClaim(ctx)
 	overdue := err != nil
 	if overdue && u.opts.Now()-tiering.pending.checkedAt >= u.opts.recheckInterval() {
 		// Perhaps an object has vanished. If so, checkPendingObjects has them all uploaded again.
-		return false, cmp.Or(u.checkPendingObjects(ctx), err)
+		return false, cmp.Or(tiering.checkPendingObjects(ctx), err)
 	}
 	if !seen {
 		return false, err
@@ -60,18 +60,18 @@ func (u *Uploader) commitPendingObjects(ctx context.Context) (bool, error) {
 	if err := u.claims.Check(ctx, tiering.Leader); err != nil {
 		return false, err
 	}
-	if err := u.checkPendingObjects(ctx); err != nil {
+	if err := tiering.checkPendingObjects(ctx); err != nil {
 		return false, err
 	}
 	tiering.pending = pendingObjects{}
-	errs := u.runParallel(len(objects), func(i int) error { return u.commitObject(ctx, objects[i]) })
+	errs := tiering.runParallel(len(objects), func(i int) error { return tiering.commitObject(ctx, objects[i]) })
 	return true, cmp.Or(errs...)
 }
 
 // majoritySeesClaim reports whether a majority of the voters has found the leader's current claim (ownership marker),
 // which proves that they share its bucket. It does not wait, but returns ErrUnconfirmed once the reports are overdue.
-func (u *Uploader) majoritySeesClaim(ctx context.Context) (bool, error) {
-	tiering := &u.tierer
+func (tiering *tierer) majoritySeesClaim(ctx context.Context) (bool, error) {
+	u := tiering.u
 	claim := u.bucketState().Current
 	if planted.Bug("only the leader sees the bucket") { // a deliberate bug, only in test builds
 		return true, nil
@@ -91,15 +91,14 @@ func (u *Uploader) majoritySeesClaim(ctx context.Context) (bool, error) {
 
 // checkPendingObjects verifies that the bucket still has the pending tiered objects: those that are uploaded, but not
 // yet recorded in the log. If one is missing, it forgets them all, so that their batches are uploaded again.
-func (u *Uploader) checkPendingObjects(ctx context.Context) error {
-	tiering := &u.tierer
-	tiering.pending.checkedAt = u.opts.Now()
+func (tiering *tierer) checkPendingObjects(ctx context.Context) error {
+	tiering.pending.checkedAt = tiering.u.opts.Now()
 	if planted.Bug("failed object counts") { // a deliberate bug, only in test builds
 		return nil
 	}
-	err := errors.Join(u.runParallel(len(tiering.pending.objects), func(i int) error {
+	err := errors.Join(tiering.runParallel(len(tiering.pending.objects), func(i int) error {
 		key := tiering.pending.objects[i].Key()
-		found, err := repository.Exists(ctx, u.bucket(), key)
+		found, err := repository.Exists(ctx, tiering.u.bucket(), key)
 		if err == nil && !found {
 			return fmt.Errorf("%w after its upload: %s", repository.ErrMissing, key)
 		}
@@ -113,8 +112,8 @@ func (u *Uploader) checkPendingObjects(ctx context.Context) error {
 
 // commitObject appends the log entry that adds an uploaded tiered object to the catalog. It then subtracts the object
 // from its partition's backlog, which describes the batches that still wait for their upload.
-func (u *Uploader) commitObject(ctx context.Context, o catalog.Object) error {
-	err := u.opts.Node.Append(ctx, core.NewControl(catalog.RecordObject(o)))
+func (tiering *tierer) commitObject(ctx context.Context, o catalog.Object) error {
+	err := tiering.u.opts.Node.Append(ctx, core.NewControl(catalog.RecordObject(o)))
 	if errors.Is(err, catalog.ErrOrphan) {
 		return nil // the object is no longer needed, for example because its topic was deleted
 	}
@@ -122,8 +121,8 @@ func (u *Uploader) commitObject(ctx context.Context, o catalog.Object) error {
 		return err
 	}
 	// The backlog is gone if its records have expired while the object waited.
-	if waiting := u.tierer.backlogs[o.Partition]; waiting != nil {
-		waiting.subtract(&o, u.opts.Now())
+	if waiting := tiering.backlogs[o.Partition]; waiting != nil {
+		waiting.subtract(&o, tiering.u.opts.Now())
 	}
 	return nil
 }

@@ -27,7 +27,8 @@ type bucketFindings struct {
 }
 
 // examineBucket reads the bucket to find out who writes to it and where its backup ends. It changes nothing.
-func (u *Uploader) examineBucket(ctx context.Context) (*bucketFindings, error) {
+func (s *shipper) examineBucket(ctx context.Context) (*bucketFindings, error) {
+	u := s.u
 	p := u.loadProgress()
 	if err := u.claims.ConfirmLeadership(ctx, p.Term); err != nil {
 		return nil, err
@@ -53,15 +54,16 @@ func (u *Uploader) cluster() repository.Cluster {
 // with a small object, its claim, which it also records in the log. acquireBucket compares the claims in the bucket
 // with those in the log, and then writes its own. If a copy of the cluster, such as a cloned disk, uses the bucket too,
 // it records that conflict in the log instead. The error says why the leader must not use the bucket.
-func (u *Uploader) acquireBucket(ctx context.Context) error {
-	findings, err := u.examineBucket(ctx)
+func (s *shipper) acquireBucket(ctx context.Context) error {
+	u := s.u
+	findings, err := s.examineBucket(ctx)
 	if err != nil {
 		return err
 	}
 	if err := u.claims.Admit(ctx, findings.Findings, u.buckets().FormerBuckets, u.checkFirstBucket); err != nil {
 		return err
 	}
-	return u.takeOver(ctx, findings)
+	return s.takeOver(ctx, findings)
 }
 
 // checkFirstBucket checks the bucket of a log that records no claim, because it is new or restored. A restored log may
@@ -84,7 +86,7 @@ func (u *Uploader) findAllLost(ctx context.Context) (lost []string, all int, err
 	for i := range objects {
 		lost = append(lost, u.opts.Node.Catalog().Objects().Describe(&objects[i]))
 	}
-	bundles, allBundles, err := u.findLostBundles(ctx, repository.WithFallbacks(u.buckets().Buckets()...))
+	bundles, allBundles, err := findLostBundles(ctx, u.opts.Node, repository.WithFallbacks(u.buckets().Buckets()...))
 	for _, missing := range bundles {
 		lost = append(lost, missing.Error())
 	}
@@ -115,7 +117,8 @@ func (u *Uploader) findLost(ctx context.Context) (lost catalog.Objects, all int,
 
 // takeOver makes this leader the writer of the bucket: it replaces earlier claims (ownership markers) with its own, and
 // sets the log position at which the upload continues.
-func (u *Uploader) takeOver(ctx context.Context, findings *bucketFindings) error {
+func (s *shipper) takeOver(ctx context.Context, findings *bucketFindings) error {
+	u := s.u
 	if err := repository.Acquire(ctx, u.bucket(), findings.Cluster); err != nil {
 		return err
 	}
@@ -126,7 +129,7 @@ func (u *Uploader) takeOver(ctx context.Context, findings *bucketFindings) error
 	if err := u.claims.TakeOver(ctx, findings.Findings); err != nil {
 		return err
 	}
-	next, err := u.resumePosition(findings)
+	next, err := s.resumePosition(findings)
 	if err != nil {
 		return err
 	}
@@ -151,7 +154,8 @@ func (u *Uploader) takeOver(ctx context.Context, findings *bucketFindings) error
 }
 
 // resumePosition returns the log position at which archiving continues, given what the leader has found in the bucket.
-func (u *Uploader) resumePosition(found *bucketFindings) (storage.Position, error) {
+func (s *shipper) resumePosition(found *bucketFindings) (storage.Position, error) {
+	u := s.u
 	if found.LogHasBackupEnd {
 		return found.BackupEnd, nil
 	}
@@ -182,7 +186,7 @@ func (u *Uploader) Claim(ctx context.Context, acceptLoss bool) error {
 	if u.loadProgress().Term != term {
 		u.beginTerm(term)
 	}
-	findings, err := u.examineBucket(ctx)
+	findings, err := u.shipper.examineBucket(ctx)
 	if err != nil {
 		return err
 	}
@@ -195,11 +199,11 @@ func (u *Uploader) Claim(ctx context.Context, acceptLoss bool) error {
 	if err := u.claims.Overrule(ctx, findings.Findings, checkNewBucket); err != nil {
 		return err
 	}
-	if err := u.takeOver(ctx, findings); err != nil {
+	if err := u.shipper.takeOver(ctx, findings); err != nil {
 		return err
 	}
 	// Restart the upload of log entries, and clear its last error.
-	u.shipper = shipper{}
+	u.shipper = shipper{u: u}
 	u.recordResult(ctx, shipping, nil)
 	return nil
 }

@@ -135,7 +135,7 @@ func TestTransfersArePaced(t *testing.T) {
 	s.appendRecord()
 	require.Zero(t, paced(func(ctx context.Context) { s.Ship(ctx, true) }))
 
-	s.scrubber = scrubber{term: s.Term(), due: s.contents().DataObjects()}
+	s.scrubber = scrubber{u: s.Uploader, term: s.Term(), due: s.contents().DataObjects()}
 	scrubbed := paced(s.Scrub)
 	require.Positive(t, scrubbed)
 	require.EqualValues(t, scrubbed, s.Status().ScrubbedBytes)

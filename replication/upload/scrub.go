@@ -26,6 +26,8 @@ type scrubList struct {
 // scrubber is the state of [Uploader.Scrub], which slowly reads all objects in the bucket to find damage. From each
 // listing of the bucket, it picks the objects whose turn has come. It flags a damaged one by writing a marker object.
 type scrubber struct {
+	u *Uploader
+
 	term           uint64                   // the leader's term; a new term resets the state
 	due            []bucket.Object          // the objects that wait to be read
 	damagedKeys    repository.DamageMarkers // which objects are flagged as damaged
@@ -42,7 +44,7 @@ func (u *Uploader) Scrub(ctx context.Context) {
 	p := u.loadProgress()
 	// Only a leader that has verified its ownership of the bucket scrubs. Each term starts afresh.
 	if s.term != p.Term || !p.ownsBucket {
-		*s = scrubber{term: p.Term}
+		*s = scrubber{u: u, term: p.Term}
 	}
 	if !p.ownsBucket || p.Term != u.opts.Node.Term() || u.opts.Now() < s.nextReadAt {
 		return
@@ -54,7 +56,7 @@ func (u *Uploader) Scrub(ctx context.Context) {
 				current.scrubList = nil
 			}
 		})
-		u.planScrub(p.scrubList)
+		s.planScrub(p.scrubList)
 		if len(s.due) == 0 { // nothing is left to check or to retry, so clear any reported error
 			u.recordResult(ctx, scrubbing, nil)
 		}
@@ -66,7 +68,7 @@ func (u *Uploader) Scrub(ctx context.Context) {
 	s.due = s.due[1:]
 	secondsAtRateLimit := float64(o.Size) / scrubRate
 	s.nextReadAt = u.opts.Now() + time.Duration(secondsAtRateLimit*float64(time.Second))
-	err := u.scrubObject(ctx, p.Leader, o)
+	err := s.scrubObject(ctx, p.Leader, o)
 	// A success must not clear the reported error while another object is still unreadable.
 	if err != nil || len(s.failed) == 0 {
 		u.recordResult(ctx, scrubbing, err)
@@ -84,8 +86,8 @@ func (u *Uploader) Scrub(ctx context.Context) {
 // planScrub chooses which objects to check for damage, given a new listing of the bucket. Each object has its turn once
 // per ScrubInterval. planScrub queues those whose turn has come since the previous listing, and those that were
 // unreadable or damaged last time.
-func (u *Uploader) planScrub(list *scrubList) {
-	s := &u.scrubber
+func (s *scrubber) planScrub(list *scrubList) {
+	u := s.u
 	if s.dueUpTo.IsZero() { // the previous leader's last listing was at most one interval ago
 		s.dueUpTo = list.time.Add(-u.listingInterval())
 	}
@@ -126,12 +128,13 @@ func scrubDueBetween(key string, from, to time.Time, period time.Duration) bool 
 
 // scrubObject downloads an object and verifies its checksum. If the object is damaged, it writes a marker to the bucket
 // that says so. If it is intact, it deletes any such marker.
-func (u *Uploader) scrubObject(ctx context.Context, leader claim.Leader, o bucket.Object) error {
+func (s *scrubber) scrubObject(ctx context.Context, leader claim.Leader, o bucket.Object) error {
+	u := s.u
 	damaged, err := repository.IsDamaged(ctx, u.bucket(), o, repository.Transfer{Progress: func(bytes int) {
 		u.scrubbedBytes.Add(int64(bytes))
 		u.opts.Pace(ctx, bytes)
 	}})
-	if err != nil || damaged == u.scrubber.damagedKeys[o.Key] {
+	if err != nil || damaged == s.damagedKeys[o.Key] {
 		return err
 	}
 	// The marker must change. Before writing, make sure that the bucket still belongs to this cluster alone.
@@ -145,6 +148,6 @@ func (u *Uploader) scrubObject(ctx context.Context, leader claim.Leader, o bucke
 	if err := repository.SetDamageMarker(ctx, u.bucket(), o.Key, damaged); err != nil {
 		return err
 	}
-	u.scrubber.markersChanged = true
+	s.markersChanged = true
 	return nil
 }

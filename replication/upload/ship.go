@@ -29,6 +29,8 @@ const (
 // shipper is the state of [Uploader.Ship], which archives new log entries in the bucket. Times are values of
 // Options.Now.
 type shipper struct {
+	u *Uploader
+
 	retryAt        time.Duration    // no attempt before this time
 	failed         bool             // the last attempt has failed
 	appendedBytes  uint64           // the log's count of appended bytes at the last upload
@@ -57,7 +59,7 @@ func (u *Uploader) Ship(ctx context.Context, flush bool) {
 		// The cluster may have lost its majority, and then no successor would do it.
 		if p.ownsBucket && !u.shipper.failed {
 			const flushAll = true
-			u.tryShip(ctx, flushAll)
+			u.shipper.tryShip(ctx, flushAll)
 		}
 		u.beginTerm(term)
 	}
@@ -67,13 +69,13 @@ func (u *Uploader) Ship(ctx context.Context, flush bool) {
 		u.updateProgress(func(p *progress) { p.caughtUpAt = u.opts.Now() })
 	case flush && !u.shipper.failed, u.opts.Now() >= u.shipper.retryAt:
 		// After a failure, wait until retryAt, even for a flush.
-		u.tryShip(ctx, flush)
+		u.shipper.tryShip(ctx, flush)
 	}
 }
 
 // beginTerm resets the uploader after a change of leadership. term is 0 if the node is now a follower.
 func (u *Uploader) beginTerm(term uint64) {
-	u.shipper = shipper{}
+	u.shipper = shipper{u: u}
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	u.progress = progress{
@@ -87,7 +89,8 @@ func (u *Uploader) beginTerm(term uint64) {
 
 // tryShip makes one attempt to upload the log entries that are due, or all committed ones if flush is set. It schedules
 // a retry if that fails.
-func (u *Uploader) tryShip(ctx context.Context, flush bool) {
+func (s *shipper) tryShip(ctx context.Context, flush bool) {
+	u := s.u
 	var err error
 	p := u.loadProgress()
 	acquiring := !p.ownsBucket
@@ -95,31 +98,31 @@ func (u *Uploader) tryShip(ctx context.Context, flush bool) {
 	case acquiring:
 		// After an election or a suspension, take ownership of the bucket first, and then catch up at once.
 		flush = true
-		err = u.acquireBucket(ctx)
+		err = s.acquireBucket(ctx)
 	case u.opts.Now()-p.ownerCheckedAt >= u.opts.recheckInterval():
-		err = cmp.Or(u.claims.Check(ctx, p.Leader), u.checkLastArchivedSegment(ctx))
+		err = cmp.Or(u.claims.Check(ctx, p.Leader), s.checkLastArchivedSegment(ctx))
 	}
 	if err == nil {
-		err = u.ship(ctx, flush || u.shipper.failed)
+		err = s.ship(ctx, flush || s.failed)
 	}
 	u.recordResult(ctx, shipping, err)
-	u.shipper.failed = err != nil
+	s.failed = err != nil
 	// A bucket can get its volume back at any time, and the producers of direct topics are waiting for that.
 	isAwaited := errors.Is(err, claim.ErrWrongBucket) && u.opts.Node.Catalog().Objects().HasDirectTopics()
 	switch {
 	case acquiring && isBucketUnusable(err) && !isAwaited:
 		// Only an operator can fix this, so retry rarely.
-		u.shipper.retryAt = u.opts.Now() + slowRetryIntervals*u.opts.Interval
+		s.retryAt = u.opts.Now() + slowRetryIntervals*u.opts.Interval
 	case err != nil:
 		// Retry soon. If the bucket has only just become unusable, the retry records any conflict in the log.
-		u.shipper.retryAt = u.opts.Now() + u.opts.retryDelay()
+		s.retryAt = u.opts.Now() + u.opts.retryDelay()
 	}
 }
 
 // ship uploads the committed entries if they are due, or if flush is set. From time to time it also updates the head
 // object, which records how far the backup reaches.
-func (u *Uploader) ship(ctx context.Context, flush bool) error {
-	s := &u.shipper
+func (s *shipper) ship(ctx context.Context, flush bool) error {
+	u := s.u
 	p := u.loadProgress()
 	now := u.opts.Now()
 	appended := u.opts.Log.Metrics().Bytes
@@ -140,7 +143,7 @@ func (u *Uploader) ship(ctx context.Context, flush bool) error {
 		if flush {
 			s.throttledUntil = now
 		}
-		if err := u.shipUpTo(ctx, endIndex); err != nil {
+		if err := s.shipUpTo(ctx, endIndex); err != nil {
 			return err
 		}
 		s.lastUploadAt = now
@@ -167,7 +170,8 @@ func (u *Uploader) ship(ctx context.Context, flush bool) error {
 
 // shipUpTo uploads the log's entries up to endIndex. If the log cleaner has removed some before they reached the
 // bucket, it skips ahead to the last committed entry, and a new base backup covers the gap.
-func (u *Uploader) shipUpTo(ctx context.Context, endIndex uint64) error {
+func (s *shipper) shipUpTo(ctx context.Context, endIndex uint64) error {
+	u := s.u
 	// Sync the log first, so that a power failure cannot leave the bucket with entries that the log has lost.
 	if err := u.syncLog(); err != nil {
 		return err
@@ -175,13 +179,13 @@ func (u *Uploader) shipUpTo(ctx context.Context, endIndex uint64) error {
 	parallel := u.opts.Parallel
 	// If the last attempt failed, the bucket may still be down. Try a single object first, instead of reading many
 	// from the disk for nothing.
-	if u.shipper.failed {
+	if s.failed {
 		parallel = 1
 	}
 	for u.loadProgress().uploadedEnd.Index < endIndex {
-		err := u.shipRound(ctx, endIndex, parallel)
+		err := s.shipRound(ctx, endIndex, parallel)
 		if errors.Is(err, storage.ErrNoEntry) {
-			err = u.skipCleaned(ctx)
+			err = s.skipCleaned(ctx)
 		}
 		if err != nil {
 			return err
@@ -195,15 +199,14 @@ func (u *Uploader) shipUpTo(ctx context.Context, endIndex uint64) error {
 // example, an operator switches to a copy of the bucket that was made before the upload, or the segment was written
 // while a network share was unmounted. Later segments then cannot be restored without a new base backup. But the
 // segment may also just have expired, so this function only requests a full listing, which finds out.
-func (u *Uploader) checkLastArchivedSegment(ctx context.Context) error {
-	s := &u.shipper
+func (s *shipper) checkLastArchivedSegment(ctx context.Context) error {
 	if s.lastSegmentKey == "" {
 		return nil
 	}
-	found, err := repository.Exists(ctx, u.bucket(), s.lastSegmentKey)
+	found, err := repository.Exists(ctx, s.u.bucket(), s.lastSegmentKey)
 	if err == nil && !found {
 		s.lastSegmentKey = ""
-		u.updateProgress(func(p *progress) { p.listingRequests++ })
+		s.u.updateProgress(func(p *progress) { p.listingRequests++ })
 	}
 	return err
 }
@@ -211,7 +214,8 @@ func (u *Uploader) checkLastArchivedSegment(ctx context.Context) error {
 // skipCleaned moves the upload past entries that the log cleaner has already removed. It first checks whether the
 // bucket has them after all, because this leader may have started from an outdated position. If not, the upload
 // continues after the last committed entry, and a new base backup is requested to cover the gap.
-func (u *Uploader) skipCleaned(ctx context.Context) error {
+func (s *shipper) skipCleaned(ctx context.Context) error {
+	u := s.u
 	p := u.loadProgress()
 	if u.opts.Node.Term() != p.Term {
 		return core.ErrNotLeader
@@ -225,7 +229,7 @@ func (u *Uploader) skipCleaned(ctx context.Context) error {
 	}
 	if continues && archived.Index > p.uploadedEnd.Index {
 		// The bucket has more than this leader thought, and the local log continues from there.
-		u.markUploaded(archived)
+		s.markUploaded(archived)
 		return nil
 	}
 	next, err := u.opts.Log.PositionAfter(u.committedIndex())
@@ -243,18 +247,19 @@ func (u *Uploader) skipCleaned(ctx context.Context) error {
 
 // shipRound uploads the next log entries, up to endIndex. It splits them into at most maxSegments objects (archived
 // segments), which it uploads in parallel.
-func (u *Uploader) shipRound(ctx context.Context, endIndex uint64, maxSegments int) error {
+func (s *shipper) shipRound(ctx context.Context, endIndex uint64, maxSegments int) error {
+	u := s.u
 	p := u.loadProgress()
 	if err := u.claims.CheckStillClaimed(ctx, p.Leader); err != nil {
 		return err
 	}
-	if err := u.checkLastArchivedSegment(ctx); err != nil {
+	if err := s.checkLastArchivedSegment(ctx); err != nil {
 		return err
 	}
 	// A burst of uploads would delay appends, so limit the rate. After throttledUntil, go at full speed, because the
 	// backup would otherwise lag by more than Config.Interval.
 	pace := func(bytes int) {
-		if u.opts.Now() < u.shipper.throttledUntil {
+		if u.opts.Now() < s.throttledUntil {
 			u.opts.Pace(ctx, bytes)
 		}
 	}
@@ -286,8 +291,8 @@ func (u *Uploader) shipRound(ctx context.Context, endIndex uint64, maxSegments i
 		u.storedBytes.Add(segment.Entries.Size())
 	}
 	if stored > 0 {
-		u.shipper.lastSegmentKey = uploads[stored-1].Key()
-		u.markUploaded(uploads[stored-1].Entries.EndLogPos)
+		s.lastSegmentKey = uploads[stored-1].Key()
+		s.markUploaded(uploads[stored-1].Entries.EndLogPos)
 	}
 	return err
 }
@@ -306,8 +311,8 @@ func addRestoreHints(segment *repository.ArchivedSegment, entries *storage.Excer
 
 // markUploaded records that the log has been uploaded up to the given position. A restore can then reach it, unless
 // earlier entries are missing from the backup.
-func (u *Uploader) markUploaded(to storage.Position) {
-	u.updateProgress(func(p *progress) {
+func (s *shipper) markUploaded(to storage.Position) {
+	s.u.updateProgress(func(p *progress) {
 		p.uploadedEnd = to
 		if !p.backupHasGap() && to.Index > p.restorableEnd.Index {
 			p.restorableEnd = to

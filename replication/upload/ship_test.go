@@ -135,7 +135,7 @@ func TestBaseBackupThatCompletesDuringSuspensionLeavesNoGap(t *testing.T) {
 	s.Ship(t.Context(), true)
 	s.appendRecord()
 	beforeSuspension := s.loadProgress()
-	_, err := s.listBucket(t.Context(), beforeSuspension)
+	_, err := s.maintainer.listBucket(t.Context(), beforeSuspension)
 	require.NoError(t, err)
 
 	mount := s.bucket.unmount()
@@ -145,7 +145,7 @@ func TestBaseBackupThatCompletesDuringSuspensionLeavesNoGap(t *testing.T) {
 	s.bucket.before = func(request string) error {
 		if strings.HasPrefix(request, "put writer/") { // the leader has examined the bucket, and renews its claim
 			s.bucket.before = nil
-			require.NoError(t, s.writeBaseBackup(t.Context(), beforeSuspension, evenIfUnchanged))
+			require.NoError(t, s.maintainer.writeBaseBackup(t.Context(), beforeSuspension, evenIfUnchanged))
 			s.appendRecord()
 		}
 		return nil

@@ -80,6 +80,8 @@ type TierStatus struct {
 // tierer is the state with which [Uploader.Tier] moves old records to the bucket during one term. Times are values of
 // Options.Now.
 type tierer struct {
+	u *Uploader
+
 	claim.Leader
 	retryAt [kindsOfWork]time.Duration // when each kind of work may be tried again after a failure
 
@@ -137,17 +139,17 @@ func (u *Uploader) Tier(ctx context.Context) (more bool) {
 	tiering := &u.tierer
 	p := u.loadProgress()
 	if u.opts.Node.Term() == notLeading {
-		u.checkBucketAsFollower(ctx)
+		u.follower.checkBucketAsFollower(ctx)
 		return false
 	}
-	u.follower = follower{}
+	u.follower = follower{u: u}
 	// Wait until this leader has taken ownership of the bucket in its current term.
 	if !p.ownsBucket || p.Term != u.opts.Node.Term() {
 		return false
 	}
 	if tiering.Term != p.Term {
 		// Drop the earlier term's state.
-		*tiering = tierer{Leader: p.Leader}
+		*tiering = tierer{u: u, Leader: p.Leader}
 	}
 	// Each kind of work has its own retry delay, so that a failing one does not hold back the others.
 	attempt := func(work int, do func(context.Context) (bool, error)) {
@@ -168,21 +170,22 @@ func (u *Uploader) Tier(ctx context.Context) (more bool) {
 		}
 	}
 	// Delete unneeded objects, upload old records, and copy missing objects from buckets that the cluster used earlier.
-	attempt(collectingGarbage, func(ctx context.Context) (bool, error) { return false, u.reconcileObjects(ctx, p) })
-	attempt(moving, u.moveRecords)
-	attempt(copying, u.copyFromFormerBuckets)
-	// fillGaps comes first, because reconcileBundles takes no sample while a comparison may still be due.
-	attempt(copyingBundles, u.fillGaps)
-	attempt(keepingBundles, func(ctx context.Context) (bool, error) {
-		return false, errors.Join(u.raiseGenerationIfDue(ctx), u.reconcileBundles(ctx, p))
+	attempt(collectingGarbage, func(ctx context.Context) (bool, error) {
+		return false, tiering.reconcileObjects(ctx, p)
 	})
-	u.publishTierStatus()
+	attempt(moving, tiering.moveRecords)
+	attempt(copying, tiering.copyFromFormerBuckets)
+	// fillGaps comes first, because reconcileBundles takes no sample while a comparison may still be due.
+	attempt(copyingBundles, tiering.fillGaps)
+	attempt(keepingBundles, func(ctx context.Context) (bool, error) {
+		return false, errors.Join(tiering.raiseGenerationIfDue(ctx), tiering.reconcileBundles(ctx, p))
+	})
+	tiering.publishTierStatus()
 	return more
 }
 
 // publishTierStatus makes the current tiering backlog and the missing objects visible to [Uploader.Status].
-func (u *Uploader) publishTierStatus() {
-	tiering := &u.tierer
+func (tiering *tierer) publishTierStatus() {
 	st := TierStatus{Listed: tiering.listed, ObjectsToCopy: len(tiering.toCopy), Missing: len(tiering.missing)}
 	if len(tiering.missing) > 0 {
 		st.Damage = tiering.missing[0].err
@@ -194,7 +197,7 @@ func (u *Uploader) publishTierStatus() {
 			earliestDueSince = new(b.dueSince)
 		}
 	}
-	u.updateInTerm(tiering.Term, func(p *progress) {
+	tiering.u.updateInTerm(tiering.Term, func(p *progress) {
 		p.tier = st
 		p.direct = tiering.bundles.status()
 		p.tierDueSince = earliestDueSince
@@ -204,32 +207,31 @@ func (u *Uploader) publishTierStatus() {
 // moveRecords moves old records to tiered storage. It uploads one object for each of several partitions that are due.
 // Once a majority of the nodes has found the uploads in the bucket, it records the objects in the Raft log. It reports
 // whether it has recorded any.
-func (u *Uploader) moveRecords(ctx context.Context) (bool, error) {
-	tiering := &u.tierer
-	if !u.opts.Node.Catalog().AnyPolicy(func(p catalog.Policy) bool { return p.Tiering.Uploads }) {
+func (tiering *tierer) moveRecords(ctx context.Context) (bool, error) {
+	if !tiering.u.opts.Node.Catalog().AnyPolicy(func(p catalog.Policy) bool { return p.Tiering.Uploads }) {
 		tiering.backlogs, tiering.pending = nil, pendingObjects{}
 		return false, nil
 	}
-	now, _ := u.opts.Node.Clocks(ctx)
+	now, _ := tiering.u.opts.Node.Clocks(ctx)
 	if now == 0 { // retention cannot be evaluated without the clocks of a majority
 		return false, nil
 	}
-	due, err := u.findDue(now)
+	due, err := tiering.findDue(now)
 	// New uploads wait until the earlier ones are recorded.
 	if len(due) > 0 && len(tiering.pending.objects) == 0 {
-		err = cmp.Or(u.uploadDueObjects(ctx, due), err)
+		err = cmp.Or(tiering.uploadDueObjects(ctx, due), err)
 	}
 	if len(tiering.pending.objects) == 0 {
 		return false, err
 	}
-	recorded, recordErr := u.commitPendingObjects(ctx)
+	recorded, recordErr := tiering.commitPendingObjects(ctx)
 	return recorded, cmp.Or(recordErr, err)
 }
 
 // uploadDueObjects uploads one tiered object for each partition whose backlog is due, up to Options.Parallel of them.
 // The objects are then pending, until a later step records them in the log.
-func (u *Uploader) uploadDueObjects(ctx context.Context, due []*backlog) error {
-	tiering := &u.tierer
+func (tiering *tierer) uploadDueObjects(ctx context.Context, due []*backlog) error {
+	u := tiering.u
 	if u.opts.Node.Catalog().Objects().Count() >= catalog.MaxObjects {
 		return errManyObjects
 	}
@@ -249,10 +251,10 @@ func (u *Uploader) uploadDueObjects(ctx context.Context, due []*backlog) error {
 			Serial:    u.opts.Random() >> 32, // random, so that a copy of this server cannot overwrite the object
 		}
 	}
-	u.publishTierStatus() // an upload can take long
+	tiering.publishTierStatus() // an upload can take long
 	objects := make([]*catalog.Object, len(due))
-	errs := u.runParallel(len(due), func(i int) (err error) {
-		objects[i], err = u.uploadObject(ctx, ids[i], due[i])
+	errs := tiering.runParallel(len(due), func(i int) (err error) {
+		objects[i], err = tiering.uploadObject(ctx, ids[i], due[i])
 		return err
 	})
 	for _, o := range objects {
@@ -264,11 +266,11 @@ func (u *Uploader) uploadDueObjects(ctx context.Context, due []*backlog) error {
 }
 
 // runParallel calls do concurrently for each i from 0 to n-1, and returns the error of each call.
-func (u *Uploader) runParallel(n int, do func(i int) error) []error {
+func (tiering *tierer) runParallel(n int, do func(i int) error) []error {
 	var calls sync.WaitGroup
 	errs := make([]error, n)
 	for i := range n {
-		if u.opts.Serial {
+		if tiering.u.opts.Serial {
 			errs[i] = do(i)
 		} else {
 			calls.Go(func() { errs[i] = do(i) })
@@ -280,8 +282,8 @@ func (u *Uploader) runParallel(n int, do func(i int) error) []error {
 
 // findDue updates each partition's tiering backlog, and returns those that are due for an upload, least recently served
 // first. The result is usable even with an error, which may affect only some partitions.
-func (u *Uploader) findDue(now int64) (due []*backlog, err error) {
-	tiering := &u.tierer
+func (tiering *tierer) findDue(now int64) (due []*backlog, err error) {
+	u := tiering.u
 	// For each tiered partition, get the offset before which records have outlived their local retention.
 	expired, err := u.opts.Tier.ExpiredLocally(now)
 	if err != nil {
@@ -296,7 +298,7 @@ func (u *Uploader) findDue(now int64) (due []*backlog, err error) {
 	backlogs := make(map[uint32]*backlog, len(expired))
 	for _, s := range expired {
 		b := cmp.Or(tiering.backlogs[s.Partition], &backlog{partition: s.Partition, waitingSince: u.opts.Now()})
-		partitionErr := u.updateBacklog(b, s.Offset, maxObjectBytes)
+		partitionErr := tiering.updateBacklog(b, s.Offset, maxObjectBytes)
 		if errors.Is(partitionErr, catalog.ErrUnknown) { // the topic was deleted
 			continue
 		}
@@ -314,7 +316,8 @@ func (u *Uploader) findDue(now int64) (due []*backlog, err error) {
 // updateBacklog extends b, the range of a partition's records that wait for an upload to tiered storage, up to
 // endOffset. It marks b as due if b fills an object, or has waited for segment.ms. maxObjectBytes is the approximate
 // size limit of an object.
-func (u *Uploader) updateBacklog(b *backlog, endOffset uint64, maxObjectBytes int64) error {
+func (tiering *tierer) updateBacklog(b *backlog, endOffset uint64, maxObjectBytes int64) error {
+	u := tiering.u
 	topics := u.opts.Node.Catalog()
 	policy, _, _ := topics.Policy(b.partition)
 	view, viewErr := topics.View(b.partition)
@@ -354,10 +357,11 @@ func (u *Uploader) updateBacklog(b *backlog, endOffset uint64, maxObjectBytes in
 
 // uploadObject uploads one tiered object with the first batches of b, a partition's batches that wait to be tiered. It
 // returns nil if there is nothing to upload, because all batches are aborted or the topic was deleted.
-func (u *Uploader) uploadObject(ctx context.Context, id repository.TieredID, b *backlog) (*catalog.Object, error) {
+func (tiering *tierer) uploadObject(ctx context.Context, id repository.TieredID, b *backlog) (*catalog.Object, error) {
+	u := tiering.u
 	source := repository.TieredSource{
 		TieredID:   id,
-		Batches:    u.batchesToTier(ctx, id.Term, b),
+		Batches:    tiering.batchesToTier(ctx, id.Term, b),
 		BlockBytes: u.opts.Tier.BlockBytes,
 	}
 	unthrottled := func(int) {} // batchesToTier limits the rate
@@ -397,9 +401,10 @@ func (u *Uploader) uploadObject(ctx context.Context, id repository.TieredID, b *
 
 // batchesToTier yields the batches for a partition's next tiered object, until they fill it. It leaves out aborted
 // transactions, and fails if this node is no longer the leader of the given term.
-func (u *Uploader) batchesToTier(
+func (tiering *tierer) batchesToTier(
 	ctx context.Context, term uint64, b *backlog,
 ) iter.Seq2[*repository.TieredBatch, error] {
+	u := tiering.u
 	reader := u.opts.Node.Partitions().With(partition.ReadCommitted)
 	if planted.Bug("aborted batches tiered") {
 		reader = reader.With(partition.ReadUncommitted)

@@ -143,7 +143,7 @@ type Uploader struct {
 
 	sentBytes, scrubbedBytes, storedBytes atomic.Int64 // in bytes: see Status
 
-	// Each of these is the private state of one method, and needs no lock.
+	// Each of these does the work of one method. Only that method uses it, so its state needs no lock.
 	shipper    shipper    // Ship uploads new log entries
 	maintainer maintainer // Maintain makes base backups, and deletes expired ones
 	tierer     tierer     // Tier moves old records to the bucket
@@ -266,6 +266,7 @@ func New(o Options) *Uploader {
 	o.Tier.ObjectBytes = cmp.Or(o.Tier.ObjectBytes, defaultObjectBytes)
 	o.Tier.BlockBytes = cmp.Or(o.Tier.BlockBytes, defaultBlockBytes)
 	u := &Uploader{opts: o, progress: progress{caughtUpAt: o.Now()}}
+	u.shipper.u, u.maintainer.u, u.tierer.u, u.follower.u, u.scrubber.u = u, u, u, u, u
 	u.claims = claim.New(claim.Options{
 		Bucket:        o.Bucket,
 		FormerBuckets: o.FormerBuckets,
