@@ -9,6 +9,7 @@ import (
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/replication/gather"
+	"github.com/zue-log/zue/replication/partition"
 	"github.com/zue-log/zue/replication/statelog"
 	"github.com/zue-log/zue/replication/upload"
 	"github.com/zue-log/zue/server/internal/cluster"
@@ -32,6 +33,7 @@ type Node interface {
 	UploadBundle(ctx context.Context, id batch.BundleID, batches [][]byte) error
 	AdmitBundles(ctx context.Context, process uint64, bundles []batch.BundleID) error
 	BackupStatus() replication.BackupStatus
+	Downloads() partition.CacheStatus
 	// ReportUnreadable tells the leader about batches that a node could not read, and AcceptLoss gives lost ones up.
 	ReportUnreadable(ctx context.Context, stubs []batch.Stub)
 	AcceptLoss(ctx context.Context, r upload.LossRequest) (*repository.Loss, error)

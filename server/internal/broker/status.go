@@ -10,8 +10,11 @@ import (
 
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/replication"
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/replication/partition"
+	"github.com/zue-log/zue/server/internal/bundler"
 	"github.com/zue-log/zue/server/internal/limit"
 	"github.com/zue-log/zue/server/internal/quota"
 	"github.com/zue-log/zue/server/internal/registry"
@@ -279,6 +282,10 @@ func (b *Broker) limitsStatus() (all []api.LimitStatus) {
 type Usage struct {
 	api.Status
 	Log            storage.Metrics
+	Raft           core.Status // zero if the node has stopped, or does not respond
+	Uploads        replication.BackupStatus
+	Downloads      partition.CacheStatus
+	Bundles        bundler.Stats
 	SentRecords    uint64            // to clients, since the start
 	Redirects      uint64            // of a consumer's partition to another node, since the start
 	RefusedBatches uint64            // because of their contents or a quota, since the start
@@ -297,6 +304,9 @@ func (b *Broker) Usage(busiestTopics int) Usage {
 	system := b.System()
 	u := Usage{
 		Log:            b.Log.Metrics(),
+		Uploads:        b.Node.BackupStatus(),
+		Downloads:      b.Node.Downloads(),
+		Bundles:        b.Bundles(),
 		SentRecords:    b.traffic.sentRecords.Load(),
 		Redirects:      b.traffic.redirects.Load(),
 		RefusedBatches: b.refusals.count.Load(),
@@ -310,6 +320,9 @@ func (b *Broker) Usage(busiestTopics int) Usage {
 		Registry:       b.schemas.Usage(),
 	}
 	u.Status, _ = system.Status() // only a missing permission makes it fail
+	if u.Role != "stopped" {
+		u.Raft = b.Cluster.Observation().Status // Status has just renewed it
+	}
 	for _, l := range u.Busiest {
 		_, u.Sizes[l.Name] = system.Stored(l.Name)
 	}

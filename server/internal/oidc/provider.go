@@ -301,6 +301,17 @@ func (p *Provider) LoginSettings() api.LoginSettings {
 	return settings
 }
 
+// Stats describes how a node gets the provider's keys.
+type Stats struct {
+	KeysFetched   time.Time // when it last got them, or zero
+	FetchFailures uint64    // since the start
+}
+
+// Stats returns the current statistics.
+func (p *Provider) Stats() Stats {
+	return Stats{KeysFetched: p.current.Load().FetchedAt.UTC(), FetchFailures: p.failures.Load()}
+}
+
 // Describe adds the state of the keys to a status, and the settings that must be the same on all nodes.
 func (p *Provider) Describe(st *api.Status) {
 	st.Host.Settings["oidc-issuer"] = p.options.Issuer
@@ -309,8 +320,8 @@ func (p *Provider) Describe(st *api.Status) {
 	st.Host.Settings["oidc-roles-claim"] = p.options.RolesClaim
 	st.Host.Settings["oidc-admin-role"] = p.options.AdminRole
 	st.Host.Settings["oidc-client-id"] = p.options.ClientID
-	st.Security.OIDCKeysFetched = p.current.Load().FetchedAt.UTC()
-	st.Security.OIDCFetchFailures = p.failures.Load()
+	stats := p.Stats()
+	st.Security.OIDCKeysFetched, st.Security.OIDCFetchFailures = stats.KeysFetched, stats.FetchFailures
 	if warning := p.warning.Load(); warning != nil {
 		st.Warnings = append(st.Warnings, *warning+"; check --oidc-issuer, the provider and the network")
 	}

@@ -21,8 +21,12 @@ import (
 	"github.com/zue-log/zue/tests/harness/reference"
 )
 
-//go:embed metrics.go
-var metricsSource string
+var (
+	//go:embed metrics.go
+	metricsSource string
+	//go:embed metrics_labels.go
+	labelsSource string
+)
 
 const metricsHead = `# Metrics
 
@@ -44,7 +48,8 @@ func TestMetricsReferencePage(t *testing.T) {
 	st.dropTotals = map[share.State]uint64{share.Rejected: 0}
 	st.lags = []coordinator.Lag{{Locked: 1, Partitions: []coordinator.PartitionLag{{Queue: &coordinator.QueueState{}}}}}
 	st.Limits, st.Refusals = []api.LimitStatus{{}}, []api.RefusalStatus{{}}
-	st.Bucket = &api.BucketStatus{Uploading: true, NewestBaseBackup: time.Unix(1, 0)}
+	st.Bucket = &api.BucketStatus{Uploading: true}
+	st.Uploads.Leading, st.Uploads.NewestBaseBackup = true, time.Unix(1, 0)
 	st.groups = map[coordinator.GroupClass]int{{}: 0}
 	st.Cluster = &api.ClusterStatus{
 		Nodes: []api.NodeStatus{{Node: 2}}, Standbys: []uint16{3},
@@ -71,7 +76,7 @@ func TestMetricsReferencePage(t *testing.T) {
 		page += reference.Row(reference.Code(f.GetName()), kind, strings.Join(labels, ", "), f.GetHelp())
 		facts = append(facts, fmt.Sprintf("%s is a %s with the labels %v", f.GetName(), kind, labels))
 	}
-	for _, name := range regexp.MustCompile(`"(zue_\w+)"`).FindAllStringSubmatch(metricsSource, -1) {
+	for _, name := range regexp.MustCompile(`"(zue_\w+)"`).FindAllStringSubmatch(metricsSource+labelsSource, -1) {
 		require.Contains(t, page, "`"+name[1]+"`", "the state in this test must have a value for each metric")
 	}
 	reference.Check(t, "metrics.md", page)

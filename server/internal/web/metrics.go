@@ -7,14 +7,19 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/collectors"
 
-	"github.com/zue-log/zue/internal/health"
 	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/coordinator"
 	"github.com/zue-log/zue/server/internal/limit"
+	"github.com/zue-log/zue/server/internal/oidc"
 	"github.com/zue-log/zue/server/internal/share"
+	"github.com/zue-log/zue/server/internal/txn"
 )
+
+// Each metric is declared in this file, or in metrics_labels.go if it has labels that depend on the server's state. It
+// reads the statistics of the component that counts it, so that a new metric needs no field in api.Status. Only what
+// the status itself works out, such as the node's role, comes from there. See docs/internals/http.md.
 
 // metricTopics limits the per-topic metrics to this many of the busiest topics.
 const metricTopics = 100
@@ -100,8 +105,10 @@ func (m *Metrics) countResponse(status int) { m.responses.WithLabelValues(strcon
 // state is the snapshot of the server from which one Prometheus scrape is served.
 type state struct {
 	broker.Usage
-	limits    *limit.Limits
-	sentBytes uint64
+	limits       *limit.Limits
+	sentBytes    uint64
+	transactions txn.Stats
+	sso          oidc.Stats // zero without single sign-on
 
 	requestMemory int64 // bytes used by requests
 	memberMemory  int64 // bytes used by group members
@@ -144,9 +151,9 @@ func (s *state) collectPlain(out metricSink) {
 		float64(s.Security.FailedAuthentications))
 	gauge("zue_oidc_keys_timestamp_seconds",
 		"Last successful fetch of the identity provider's keys, as Unix time; 0 if there was none.",
-		unixSeconds(s.Security.OIDCKeysFetched))
+		unixSeconds(s.sso.KeysFetched))
 	counter("zue_oidc_fetch_failures_total", "Failed attempts to fetch the identity provider's keys.",
-		float64(s.Security.OIDCFetchFailures))
+		float64(s.sso.FetchFailures))
 	gauge("zue_unauthenticated_connections",
 		"Connections that have not finished their TLS handshake or authentication.",
 		float64(s.Security.UnauthenticatedConns))
@@ -156,15 +163,15 @@ func (s *state) collectPlain(out metricSink) {
 	gauge("zue_log_cut_files",
 		"Files that preserve bytes truncated from the log after a crash, and that an operator has not deleted yet.",
 		float64(len(s.CutFiles)))
-	gauge("zue_log_first_offset", "Global offset of the oldest record.", float64(s.FirstOffset))
+	gauge("zue_log_first_offset", "Global offset of the oldest record.", float64(s.Log.FirstOffset))
 	gauge("zue_log_committed_offset", "Global offset after the newest record that readers see.",
 		float64(s.CommittedOffset))
 	gauge("zue_log_end_offset", "Global offset after the newest record.", float64(s.EndOffset))
-	gauge("zue_log_segments", "Number of segment files.", float64(s.Segments))
+	gauge("zue_log_segments", "Number of segment files.", float64(s.Log.Segments))
 	gauge("zue_log_mapped_segments",
 		"Segments that are mapped into memory. At 14,336, reads of further segments are refused.",
 		float64(s.Log.MappedSegments))
-	gauge("zue_log_file_bytes", "Size of the segment files.", float64(s.FileBytes))
+	gauge("zue_log_file_bytes", "Size of the segment files.", float64(s.Log.FileBytes))
 	gauge("zue_log_live_bytes", "Size of the batches that readers can read.", float64(s.LiveBytes))
 	gauge("zue_log_dead_bytes", "Size of removed batches that still take disk space.", float64(s.DeadBytes))
 	gauge("zue_erasure_overdue_seconds", "Time by which the erasure of deleted records from disk is overdue, or 0.",
@@ -215,18 +222,18 @@ func (s *state) collectPlain(out metricSink) {
 		"Memory used by the fetch sessions of Kafka's clients, and for waiting HTTP reads.",
 		float64(s.limits.Sessions.Taken()))
 	gauge("zue_fetch_session_memory_limit_bytes", "Memory limit for fetch sessions.", float64(s.limits.Plan.Sessions))
-	gauge("zue_transactional_ids", "Transactional ids, on the leader.", float64(s.Transactions.IDs))
-	gauge("zue_open_transactions", "Open transactions, on the leader.", float64(s.Transactions.Open))
+	gauge("zue_transactional_ids", "Transactional ids, on the leader.", float64(s.transactions.IDs))
+	gauge("zue_open_transactions", "Open transactions, on the leader.", float64(s.transactions.Open))
 	gauge("zue_transaction_memory_bytes", "Memory used by transactional ids and their transactions, on the leader.",
-		float64(s.Transactions.MemoryBytes))
+		float64(s.transactions.Memory))
 	gauge("zue_transaction_memory_limit_bytes", "Memory limit for transactional ids.",
 		float64(s.limits.Plan.Transactions))
 	counter("zue_transaction_commits_total", "Transactions that this leader has committed.",
-		float64(s.Transactions.Commits))
+		float64(s.transactions.Commits))
 	counter("zue_transaction_aborts_total",
-		"Transactions that this leader has aborted, including those that timed out.", float64(s.Transactions.Aborts))
+		"Transactions that this leader has aborted, including those that timed out.", float64(s.transactions.Aborts))
 	counter("zue_transaction_timeouts_total", "Transactions that this leader has aborted because they timed out.",
-		float64(s.Transactions.Timeouts))
+		float64(s.transactions.Timeouts))
 	gauge("zue_aborted_ranges", "Aborted transactions whose records may still be on some node's disk.",
 		float64(s.Transactions.AbortedRanges))
 	gauge("zue_aborted_ranges_limit", "Maximum value of zue_aborted_ranges.", float64(s.Transactions.MaxAbortedRanges))
@@ -244,45 +251,46 @@ func (s *state) collectPlain(out metricSink) {
 	gauge("zue_has_leader", "1 if this server knows which node is the leader.", boolValue(s.Cluster.Leader != 0))
 	counter("zue_failed_repairs_total",
 		"Repairs that this node has abandoned. It tries again when it next finds the damage.",
-		float64(s.Cluster.FailedRepairs))
+		float64(s.Raft.FailedRepairs))
 	gauge("zue_damaged_ranges", "Damaged ranges in the log that are not repaired yet.", float64(s.Cluster.Damaged))
 }
 
 // collectBucket sends the metrics of backups and tiered storage, if the server has a bucket.
 func (s *state) collectBucket(out metricSink) {
 	gauge, counter := out.gauge, out.counter
-	b := s.Bucket
+	b, uploads := s.Bucket, &s.Uploads
 	if b == nil {
 		return
 	}
 	gauge("zue_bucket_interval_seconds",
 		"The server's --bucket-interval. Only servers with --bucket have the metrics of the bucket.",
 		b.IntervalSeconds)
-	counter("zue_bucket_sent_bytes_total", "Bytes that this server has uploaded to the bucket.", float64(b.SentBytes))
+	counter("zue_bucket_sent_bytes_total", "Bytes that this server has uploaded to the bucket.",
+		float64(uploads.SentBytes))
 	counter("zue_bucket_failures_total", "Failed attempts to upload to the bucket, or to delete its old objects.",
-		float64(b.Failures))
+		float64(uploads.Failures))
 	counter("zue_bucket_scrubbed_bytes_total", "Bytes of the bucket that this server has read in order to find damage.",
-		float64(b.ScrubbedBytes))
+		float64(uploads.ScrubbedBytes))
 	gauge("zue_bucket_differs",
 		"1 if this node does not see the cluster's bucket or, on the leader, if no majority of the nodes sees it.",
-		boolValue(b.Differs))
+		boolValue(uploads.BucketsDiffer()))
 	gauge("zue_tier_kept_objects", "Tiered objects that readers or restores need.", float64(b.Tier.KeptObjects))
 	gauge("zue_tier_kept_objects_limit", "The number of kept objects at which tiering stops.",
 		float64(b.Tier.MaxObjects))
 	gauge("zue_tier_objects", "Objects in the bucket that have the records of tiered topics.", float64(b.Tier.Objects))
 	gauge("zue_tier_bytes", "Size of the tiered objects.", float64(b.Tier.Bytes))
 	counter("zue_tier_read_bytes_total", "Bytes of tiered objects and bundles that this server has downloaded.",
-		float64(b.Tier.ReadBytes))
+		float64(s.Downloads.Bytes))
 	counter("zue_tier_read_failures_total", "Failed downloads of tiered objects and bundles.",
-		float64(b.Tier.ReadFailures))
+		float64(s.Downloads.Failures))
 	counter("zue_direct_bundles_total", "Bundles of direct topics that this server has uploaded.",
-		float64(b.Tier.Direct.Bundles))
+		float64(s.Bundles.Bundles))
 	counter("zue_direct_bytes_total", "Bytes of direct topics that this server has uploaded.",
-		float64(b.Tier.Direct.Bytes))
-	counter("zue_direct_failures_total", "Failed uploads of bundles.", float64(b.Tier.Direct.Failures))
-	counter("zue_direct_repeats_total", "Second attempts for slow uploads of bundles.", float64(b.Tier.Direct.Repeats))
+		float64(s.Bundles.Bytes))
+	counter("zue_direct_failures_total", "Failed uploads of bundles.", float64(s.Bundles.Failures))
+	counter("zue_direct_repeats_total", "Second attempts for slow uploads of bundles.", float64(s.Bundles.Repeats))
 	gauge("zue_direct_waiting_bytes", "Memory of the batches that are on their way from this server to the bucket.",
-		float64(b.Tier.Direct.WaitingBytes))
+		float64(s.limits.Direct.Taken()))
 	if b.Uploading || b.Damage != "" {
 		gauge("zue_bucket_damaged",
 			"1 if the last listing of the bucket, or the scrub, has shown a missing or damaged object; only on the "+
@@ -290,49 +298,49 @@ func (s *state) collectBucket(out metricSink) {
 			boolValue(b.Damage != ""))
 	}
 	// Only the uploading node reports the rest, because another node's lag of 0 would look healthy.
-	if !b.Uploading {
+	if !b.Uploading || !uploads.Leading { // they differ if an election was held between the two snapshots
 		return
 	}
 	gauge("zue_bucket_lag_seconds",
 		"Age of the oldest acknowledged change that is not backed up yet, or 0; only on the leader. It never "+
 			"exceeds the time since the election.",
-		b.LagSeconds)
+		uploads.Lag.Seconds())
 	gauge("zue_bucket_failing", "1 if the last attempt to upload or to delete has failed; only on the leader.",
-		boolValue(b.Problem != ""))
+		boolValue(uploads.Err != nil))
 	gauge("zue_bucket_refused",
 		"1 if the leader uploads nothing, because it is the wrong bucket or another server uses it; only on "+
 			"the leader.",
-		boolValue(b.Refused))
+		boolValue(uploads.NeedsOperator))
 	gauge("zue_bucket_needs_base_backup",
 		"1 if the backup cannot catch up until a new base backup is complete; only on the leader.",
-		boolValue(b.NeedsBaseBackup))
+		boolValue(uploads.NeedsBaseBackup))
 	gauge("zue_tier_backlog_bytes",
 		"Bytes that are past their local retention but not uploaded yet; only on the leader.",
-		float64(b.Tier.BacklogBytes))
+		float64(uploads.Tier.BacklogBytes))
 	gauge("zue_tier_lag_seconds",
 		"How long a partition has continuously had records due for upload to tiered storage; only on the leader.",
-		b.Tier.LagSeconds)
+		uploads.Tier.Lag.Seconds())
 	gauge("zue_tier_failing",
 		"1 if the last attempt to upload, copy or delete tiered objects has failed; only on the leader.",
-		boolValue(b.Tier.Problem != ""))
+		boolValue(uploads.Tier.Err != nil))
 	gauge("zue_tier_copying_objects", "Objects that are left to copy from a former bucket; only on the leader.",
 		float64(b.Tier.ObjectsToCopy))
 	gauge("zue_tier_missing_objects", "Tiered objects that are missing or damaged; only on the leader.",
-		float64(b.Tier.Missing))
+		float64(uploads.Tier.Missing))
 	gauge("zue_direct_failing", "1 if the last attempt to copy or delete bundles has failed; only on the leader.",
-		boolValue(b.Tier.Direct.Problem != ""))
+		boolValue(uploads.Direct.Err != nil))
 	gauge("zue_direct_copying_folders",
 		"Folders of bundles that are left to copy from a former bucket; only on the leader.",
 		float64(b.Tier.Direct.FoldersToCopy))
 	gauge("zue_direct_damaged",
 		"1 if a bundle was found to be missing or damaged, and its loss is not accepted; only on the leader.",
-		boolValue(b.Tier.Direct.Damage != ""))
-	if !b.NewestBaseBackup.IsZero() {
+		boolValue(uploads.Direct.Damage != nil))
+	if !uploads.NewestBaseBackup.IsZero() {
 		gauge("zue_bucket_newest_base_backup_timestamp_seconds",
 			"Unix time of the newest base backup; only on a leader that knows of a base backup.",
-			unixSeconds(b.NewestBaseBackup))
+			unixSeconds(uploads.NewestBaseBackup))
 		gauge("zue_bucket_stored_bytes",
-			"Size of the bucket's objects; only on a leader that knows of a base backup.", float64(b.StoredBytes))
+			"Size of the bucket's objects; only on a leader that knows of a base backup.", float64(uploads.StoredBytes))
 	}
 }
 
@@ -344,84 +352,33 @@ func unixSeconds(t time.Time) float64 {
 	return float64(t.UnixMilli()) / 1000
 }
 
-// Metrics with labels.
-var (
-	replicaLag = prometheus.NewDesc("zue_replica_lag_records",
-		"Records by which a replica is behind, as the leader knows it.", []string{"peer"}, nil)
-	replicaInSync = prometheus.NewDesc("zue_replica_in_sync", "1 if a replica is in sync, as the leader knows it.",
-		[]string{"peer"}, nil)
-	replicaContact = prometheus.NewDesc("zue_replica_last_contact_seconds",
-		"Time since the leader has heard from a replica.", []string{"peer"}, nil)
-	nodeConnected = prometheus.NewDesc("zue_node_connected", "1 if this node is connected to the peer.",
-		[]string{"peer"}, nil)
-	topicRecords = prometheus.NewDesc("zue_topic_appended_records_total",
-		"Records that were appended to a topic; only for the busiest topics.", []string{"topic"}, nil)
-	topicSize = prometheus.NewDesc("zue_topic_size_bytes",
-		"Size of a topic's readable batches, also the tiered ones; only for the busiest topics.", []string{"topic"},
-		nil)
-	topicBytes = prometheus.NewDesc("zue_topic_appended_bytes_total",
-		"Size of the batches that were appended to a topic; only for the busiest topics.", []string{"topic"}, nil)
-	groupLag = prometheus.NewDesc("zue_group_lag_records",
-		"Consumer lag of a group in a topic, or a share group's backlog, as the leader knows it; only for the "+
-			"groups with the largest lag.",
-		[]string{"group", "topic"}, nil)
-	partitionLag = prometheus.NewDesc("zue_group_partition_lag_records",
-		"Like zue_group_lag_records, for the partitions with the largest lag.",
-		[]string{"group", "topic", "partition"}, nil)
-	groupPosition = prometheus.NewDesc("zue_group_position_records",
-		"Sum of a group's committed offsets in a topic, or of a share group's finished offsets. It changes "+
-			"when the group makes progress; only for the groups in zue_group_lag_records.",
-		[]string{"group", "topic"}, nil)
-	blockedRecords = prometheus.NewDesc("zue_group_blocked_records",
-		"The part of zue_group_lag_records that open transactions hold back.", []string{"group", "topic"}, nil)
-	lostRecords = prometheus.NewDesc("zue_group_lost_records",
-		"Records that were removed before a consumer group read them, until the group commits past them; only for "+
-			"the 200 groups with the most, and not if it is 0.",
-		[]string{"group"}, nil)
-	uncommittedPartitions = prometheus.NewDesc("zue_group_uncommitted_partitions",
-		"Partitions of a group's topics that have records, but that its lag leaves out because it has no offset in "+
-			"them; only for the 200 groups with the most, and not if it is 0.",
-		[]string{"group"}, nil)
-	lockedJobs = prometheus.NewDesc("zue_queue_locked_records",
-		"The part of a share group's zue_group_lag_records that workers have locked; not if it is 0.",
-		[]string{"group", "topic"}, nil)
-	queueAge = prometheus.NewDesc("zue_queue_oldest_record_age_seconds",
-		"Age of the oldest record that a share group has not finished, by its timestamp, or 0; only of the "+
-			"partitions in zue_group_partition_lag_records.",
-		[]string{"group", "topic"}, nil)
-	deadLetters = prometheus.NewDesc("zue_queue_unwritten_dead_letters",
-		"Failed records of a share group that are waiting to be written to its dead-letter topic; only for "+
-			"the 200 groups with the most, and not if it is 0.",
-		[]string{"group"}, nil)
-	droppedJobs = prometheus.NewDesc("zue_queue_unresolved_dropped_records",
-		"Records that a share group has dropped, and that were neither redriven nor forgotten since; only for "+
-			"the 200 groups with the most, and not if it is 0.",
-		[]string{"group"}, nil)
-	failingJobs = prometheus.NewDesc("zue_queue_failing_records",
-		"Records that have failed at least 5 times, and that a share group retries without a limit; only for "+
-			"the 200 groups with the most, and not if it is 0.",
-		[]string{"group"}, nil)
-	dropTotal = prometheus.NewDesc("zue_queue_dropped_records_total",
-		"Records that share groups have given up without a dead letter while this node was the leader. The "+
-			"reason is rejected, exhausted or expired.",
-		[]string{"reason"}, nil)
-	groupMembers = prometheus.NewDesc("zue_group_members",
-		"Members of a group; only for the groups in zue_group_lag_records.", []string{"group"}, nil)
-	groupCount = prometheus.NewDesc("zue_groups", "Number of groups by type and state, on the leader.",
-		[]string{"type", "state"}, nil)
-	transactionAge = prometheus.NewDesc("zue_oldest_transaction_age_seconds",
-		"Age of the oldest open transaction on the leader, or 0. After 15 minutes, the label contains its "+
-			"transactional id.",
-		[]string{"transactional_id"}, nil)
-	refusing = prometheus.NewDesc("zue_refusing_appends",
-		"1 if the next append would fail, or appends have just failed, for this server-side reason.",
-		[]string{"reason"}, nil)
-	failedAppends = prometheus.NewDesc("zue_failed_appends_total",
-		"Appends that were refused or have failed for a server-side reason.", []string{"reason"}, nil)
-	limitReached = prometheus.NewDesc("zue_limit_reached_total",
-		"How often a limit has refused or delayed a client; the limit \"panic\" counts panics in requests.",
-		[]string{"limit"}, nil)
-)
+// collectAudit sends the metrics of the audit log.
+func (s *state) collectAudit(out metricSink) {
+	out.counter("zue_audit_records_total", "Audit records that this node has committed as the leader.",
+		float64(s.Audit.Written))
+	out.gauge("zue_audit_pending_records", "Audit records that wait on this node until the cluster accepts them.",
+		float64(s.Audit.Pending))
+	out.counter("zue_audit_lost_records_total",
+		"Audit records that are only in this node's log output, because the cluster did not accept them.",
+		float64(s.Audit.Lost))
+	out.counter("zue_audit_summarized_events_total",
+		"Authentications and refusals that the audit log has counted without their details, because of a flood.",
+		float64(s.Audit.Summarized))
+	out.counter("zue_audit_refused_changes_total",
+		"Changes that were refused because their user had made more than the audit log accepts.",
+		float64(s.Audit.RefusedChanges))
+}
+
+// collectSchemas sends the metrics of the schema registry.
+func (s *state) collectSchemas(out metricSink) {
+	out.gauge("zue_schemas", "Schemas in the registry, including soft-deleted ones.", float64(s.Registry.Schemas))
+	out.gauge("zue_schema_subjects", "Subjects in the registry, including soft-deleted ones.",
+		float64(s.Registry.Subjects))
+	out.gauge("zue_schema_memory_bytes", "Memory used by the schema registry.", float64(s.Registry.Memory))
+	out.gauge("zue_schema_memory_limit_bytes",
+		"Memory limit for the schema registry. A single user can take at most three quarters of it.",
+		float64(s.limits.Plan.Schemas))
+}
 
 // stateCollector is a prometheus.Collector that calls the function at each scrape to get a snapshot of the server.
 type stateCollector func() *state
@@ -432,9 +389,13 @@ func (stateCollector) Describe(chan<- *prometheus.Desc) {}
 // state takes a snapshot of the server for a Prometheus scrape.
 func (s *Server) state() *state {
 	st := &state{
-		Usage:     s.options.Monitor.Usage(metricTopics),
-		limits:    s.options.Limits,
-		sentBytes: s.options.SentBytes(),
+		Usage:        s.options.Monitor.Usage(metricTopics),
+		limits:       s.options.Limits,
+		sentBytes:    s.options.SentBytes(),
+		transactions: s.options.Groups.TransactionStats(),
+	}
+	if s.options.SSO != nil {
+		st.sso = s.options.SSO.Stats()
 	}
 	lags, uncommitted := s.options.Groups.Lags()
 	st.lags = lags
@@ -450,20 +411,6 @@ func (s *Server) state() *state {
 	return st
 }
 
-// oldestTransaction returns the age of the oldest open transaction, and the transactional id to use as its metric
-// label. The id is empty unless the transaction is long-running, because each label value starts a new time series, and
-// Flink uses a new id for each transaction.
-func (s *state) oldestTransaction() (seconds float64, id string) {
-	t := s.Transactions.Oldest
-	switch {
-	case t == nil:
-		return 0, ""
-	case t.AgeSeconds < health.LongTransaction.Seconds():
-		return t.AgeSeconds, ""
-	}
-	return t.AgeSeconds, t.ID
-}
-
 // Collect implements prometheus.Collector.
 func (c stateCollector) Collect(out chan<- prometheus.Metric) {
 	s := c()
@@ -473,71 +420,5 @@ func (c stateCollector) Collect(out chan<- prometheus.Metric) {
 	s.collectBucket(out)
 	s.collectQuotas(out)
 	s.collectStandbys(out)
-	send := func(d *prometheus.Desc, kind prometheus.ValueType, v float64, labels ...string) {
-		out <- prometheus.MustNewConstMetric(d, kind, v, labels...)
-	}
-	for _, l := range s.Limits {
-		send(limitReached, prometheus.CounterValue, float64(l.Count), l.Name)
-	}
-	for _, r := range s.Refusals {
-		send(refusing, prometheus.GaugeValue, boolValue(r.Problem != ""), r.Reason)
-		send(failedAppends, prometheus.CounterValue, float64(r.Count), r.Reason)
-	}
-	age, id := s.oldestTransaction()
-	send(transactionAge, prometheus.GaugeValue, age, id)
-	for class, n := range s.groups {
-		send(groupCount, prometheus.GaugeValue, float64(n), class.Type, class.State)
-	}
-	for metric, counts := range map[*prometheus.Desc][]coordinator.GroupCount{
-		deadLetters: s.deadLetters, droppedJobs: s.dropped, failingJobs: s.failing,
-		lostRecords: s.lost, uncommittedPartitions: s.uncommitted,
-	} {
-		for _, c := range counts {
-			send(metric, prometheus.GaugeValue, float64(c.Records), c.Group)
-		}
-	}
-	for reason, n := range s.dropTotals {
-		send(dropTotal, prometheus.CounterValue, float64(n), reason.String())
-	}
-	seen := map[string]bool{}
-	for _, g := range s.lags {
-		send(groupLag, prometheus.GaugeValue, float64(g.Lag), g.Group, g.Topic)
-		send(groupPosition, prometheus.GaugeValue, float64(g.Position), g.Group, g.Topic)
-		send(blockedRecords, prometheus.GaugeValue, float64(g.Blocked), g.Group, g.Topic)
-		if g.Locked > 0 {
-			send(lockedJobs, prometheus.GaugeValue, float64(g.Locked), g.Group, g.Topic)
-		}
-		if age, known := g.OldestAge(); known {
-			send(queueAge, prometheus.GaugeValue, age, g.Group, g.Topic)
-		}
-		for _, p := range g.Partitions {
-			send(partitionLag, prometheus.GaugeValue, float64(p.Lag), g.Group, g.Topic, strconv.Itoa(p.Partition))
-		}
-		if !seen[g.Group] {
-			seen[g.Group] = true
-			send(groupMembers, prometheus.GaugeValue, float64(g.Members), g.Group)
-		}
-	}
-	for i := range s.Cluster.Replicas {
-		r := &s.Cluster.Replicas[i]
-		if r.Kind == api.RoleStandby {
-			continue
-		}
-		name := strconv.Itoa(int(r.Node))
-		if r.Lag != nil {
-			send(replicaLag, prometheus.GaugeValue, float64(*r.Lag), name)
-		}
-		send(replicaInSync, prometheus.GaugeValue, boolValue(r.InSync), name)
-		send(replicaContact, prometheus.GaugeValue, float64(r.LastContactMillis)/1000, name)
-	}
-	for _, n := range s.Cluster.Nodes {
-		if n.Node != s.Cluster.Node {
-			send(nodeConnected, prometheus.GaugeValue, boolValue(n.Connected), strconv.Itoa(int(n.Node)))
-		}
-	}
-	for _, l := range s.Busiest {
-		send(topicRecords, prometheus.CounterValue, float64(l.Records), l.Name)
-		send(topicSize, prometheus.GaugeValue, float64(s.Sizes[l.Name]), l.Name)
-		send(topicBytes, prometheus.CounterValue, float64(l.Bytes), l.Name)
-	}
+	s.collectLabeled(out)
 }
