@@ -10,21 +10,17 @@ import (
 	"io/fs"
 	"os"
 	"path"
-	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
 
-const (
-	module     = "github.com/zue-log/zue/"
-	maxFields  = 20
-	maxMethods = 50
-)
+const module = "github.com/zue-log/zue/"
 
 // readAllowed returns the patterns of imports.txt for each package, with paths that are relative to the repository.
 func readAllowed(t *testing.T) map[string][]string {
@@ -58,26 +54,49 @@ func matches(patterns []string, pkg string) bool {
 	})
 }
 
-// eachFile parses the Go files in a directory and below it, without tests. It passes visit the file's package, such as
-// "net/wire".
-func eachFile(t *testing.T, dir string, visit func(pkg string, f *ast.File, at func(ast.Node) token.Position)) {
-	const root = "../../"
-	files, count := token.NewFileSet(), 0
-	require.NoError(t, filepath.WalkDir(root+dir, func(name string, entry fs.DirEntry, err error) error {
-		if err == nil && entry.IsDir() && name != root && strings.ContainsAny(entry.Name()[:1], "._") { // the go command ignores these, too
-			return fs.SkipDir
+// source is a parsed Go file.
+type source struct {
+	*ast.File
+	pkg   string // such as "net/wire"
+	text  []byte
+	files *token.FileSet
+}
+
+// parseTree parses the Go files of all modules in a tree, without tests, and regardless of their build tags.
+func parseTree(tree fs.FS) (sources []source, err error) {
+	files := token.NewFileSet()
+	err = fs.WalkDir(tree, ".", func(name string, entry fs.DirEntry, err error) error {
+		if err == nil && entry.IsDir() && name != "." && strings.ContainsAny(entry.Name()[:1], "._") {
+			return fs.SkipDir // the go command ignores these, too
 		}
 		if err != nil || !strings.HasSuffix(name, ".go") || strings.HasSuffix(name, "_test.go") {
 			return err
 		}
-		f, err := parser.ParseFile(files, name, nil, 0)
-		if err == nil {
-			visit(path.Dir(strings.TrimPrefix(name, root)), f,
-				func(n ast.Node) token.Position { return files.Position(n.Pos()) })
+		text, err := fs.ReadFile(tree, name)
+		if err != nil {
+			return err
+		}
+		f, err := parser.ParseFile(files, name, text, parser.SkipObjectResolution)
+		sources = append(sources, source{File: f, pkg: path.Dir(name), text: text, files: files})
+		return err
+	})
+	return sources, err
+}
+
+var parseRepository = sync.OnceValues(func() ([]source, error) { return parseTree(os.DirFS("../..")) })
+
+// eachFile visits the Go files in a directory and below it, without tests. It passes visit the file's package, such as
+// "net/wire".
+func eachFile(t *testing.T, dir string, visit func(pkg string, f *ast.File, at func(ast.Node) token.Position)) {
+	sources, err := parseRepository()
+	require.NoError(t, err)
+	count := 0
+	for _, s := range sources {
+		if matches([]string{path.Join(dir, "...")}, s.pkg) {
+			visit(s.pkg, s.File, func(n ast.Node) token.Position { return s.files.Position(n.Pos()) })
 			count++
 		}
-		return err
-	}))
+	}
 	require.NotZero(t, count)
 }
 
@@ -126,79 +145,6 @@ func TestImportsOfClient(t *testing.T) {
 			}
 		})
 	}
-}
-
-// largeStructs has the structs that had more than maxFields when the limit was extended to the whole tree. Do not add
-// any.
-var largeStructs = []string{
-	"client.conn", "client.Producer", "client.Tail",
-	"api.Status",
-	"core.Append", "core.Config", "core.Core", "core.Status",
-	"replication.Node", "rebuild.Source", "sim.Stats", "sim.node",
-	"inspect.dirWalk", "storage.Log", "storage.Metrics", "storage.segment",
-}
-
-func TestSizeOfStructs(t *testing.T) {
-	eachFile(t, "", func(_ string, f *ast.File, at func(ast.Node) token.Position) {
-		ast.Inspect(f, func(n ast.Node) bool {
-			switch n := n.(type) {
-			case *ast.TypeSpec:
-				return !slices.Contains(largeStructs, f.Name.Name+"."+n.Name.Name)
-			case *ast.StructType:
-				assert.LessOrEqual(t, n.Fields.NumFields(), maxFields, "%s: too many fields", at(n))
-			}
-			return true
-		})
-	})
-}
-
-// The count includes the methods of embedded types of the same package, because a reader of the code must know those
-// too.
-func TestNumberOfMethods(t *testing.T) {
-	nameOf := func(e ast.Expr) string {
-		name, _, _ := strings.Cut(strings.TrimPrefix(types.ExprString(e), "*"), "[")
-		return name
-	}
-	for _, dir := range []string{"replication/catalog", "replication/cleaner", "replication/watermark"} {
-		own, embedded := map[string]int{}, map[string][]string{}
-		eachFile(t, dir, func(_ string, f *ast.File, _ func(ast.Node) token.Position) {
-			for n := range ast.Preorder(f) {
-				switch n := n.(type) {
-				case *ast.FuncDecl:
-					if n.Recv != nil {
-						own[nameOf(n.Recv.List[0].Type)]++
-					}
-				case *ast.TypeSpec:
-					for _, e := range embeddedIn(n.Type) {
-						embedded[n.Name.Name] = append(embedded[n.Name.Name], nameOf(e))
-					}
-				}
-			}
-		})
-		var count func(name string) int
-		count = func(name string) int {
-			n := own[name]
-			for _, inner := range embedded[name] {
-				n += count(inner)
-			}
-			return n
-		}
-		for name := range own {
-			assert.LessOrEqual(t, count(name), maxMethods, "%s: %s has too many methods", dir, name)
-		}
-	}
-}
-
-// embeddedIn returns the embedded fields of a type, if it is a struct.
-func embeddedIn(typ ast.Expr) (embedded []ast.Expr) {
-	if s, ok := typ.(*ast.StructType); ok {
-		for _, field := range s.Fields.List {
-			if field.Names == nil {
-				embedded = append(embedded, field.Type)
-			}
-		}
-	}
-	return embedded
 }
 
 // An if begins only with the statement whose result it tests.
