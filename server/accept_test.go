@@ -1,4 +1,4 @@
-package server
+package server_test
 
 import (
 	"context"
@@ -15,9 +15,11 @@ import (
 
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/server"
 	"github.com/zue-log/zue/server/conf"
 	"github.com/zue-log/zue/server/internal/conn"
 	"github.com/zue-log/zue/server/internal/limit"
+	"github.com/zue-log/zue/server/internal/servertest"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/vfs"
 	"github.com/zue-log/zue/tests/harness"
@@ -52,23 +54,23 @@ func listenLazily(t *testing.T) *lazyListener {
 func TestStopAnswersWaitingConnections(t *testing.T) {
 	t.Parallel()
 	l := listenLazily(t)
-	m := startSingle(t, l, t.TempDir(), storage.Options{})
-	gone := dial(t, l.Addr().String()) // disconnects before it is accepted
+	m := servertest.StartSingle(t, l, t.TempDir(), storage.Options{})
+	gone := servertest.Dial(t, l.Addr().String()) // disconnects before it is accepted
 	require.NoError(t, gone.SetLinger(0))
 	require.NoError(t, gone.Close())
 	var clients []net.Conn
 	for range 10 {
-		c := dial(t, l.Addr().String())
-		send(t, c, "09000000 01 00000000 00000000")
+		c := servertest.Dial(t, l.Addr().String())
+		servertest.SendHex(t, c, "09000000 01 00000000 00000000")
 		clients = append(clients, c)
 	}
 	stopped := make(chan error, 1)
 	go func() { stopped <- m.Stop(context.Background()) }()
 	for _, c := range clients {
-		expect(t, c, "09000000 02")
+		servertest.ExpectHex(t, c, "09000000 02")
 	}
 	require.NoError(t, <-stopped)
-	require.EqualValues(t, len(clients), m.current.log.EndOffset())
+	require.EqualValues(t, len(clients), servertest.InstanceOf(m).Log.EndOffset())
 	_, err := net.Dial("tcp", l.Addr().String())
 	require.Error(t, err, "the port is closed")
 }
@@ -78,9 +80,10 @@ func TestWaitingConnectionsOutliveAnInstance(t *testing.T) {
 	t.Parallel()
 	l := listenLazily(t)
 	defer l.Close()
-	s := conn.NewServer([]Listener{l}, conn.Options{Limits: limit.New(limit.Plan{}), Descriptors: fileLimitMinus(0)})
+	s := conn.NewServer([]server.Listener{l},
+		conn.Options{Limits: limit.New(limit.Plan{}), Descriptors: server.FileLimitMinus(0)})
 	s.Start()
-	c := dial(t, l.Addr().String())
+	c := servertest.Dial(t, l.Addr().String())
 	s.StopAccepting()
 	require.NoError(t, s.Shutdown(context.Background()))
 	require.NoError(t, l.TCPListener.SetDeadline(time.Now().Add(time.Minute)))
@@ -96,13 +99,15 @@ func TestNodeStopAnswersWaitingConnections(t *testing.T) {
 	parsed, err := conf.Parse("cluster.conf", []byte("node 1 127.0.0.1 1 leader"))
 	require.NoError(t, err)
 	l := listenLazily(t)
-	m, err := StartMember(MemberOptions{Dir: filepath.Join(t.TempDir(), "data"), Conf: parsed, Self: 1, Listener: l})
+	m, err := server.StartMember(server.MemberOptions{
+		Dir: filepath.Join(t.TempDir(), "data"), Conf: parsed, Self: 1, Listener: l,
+	})
 	require.NoError(t, err)
-	p := newPeer(t, l.Addr().String())
-	p.send(callOf(api.GetStatus, api.None{}))
+	p := servertest.NewPeer(t, l.Addr().String())
+	p.Send(servertest.CallOf(api.GetStatus, api.None{}))
 	stopped := make(chan error, 1)
 	go func() { stopped <- m.Stop(context.Background()) }()
-	require.Equal(t, wire.TypeCallResponse, p.frame().Type)
+	require.Equal(t, wire.TypeCallResponse, p.Frame().Type)
 	require.NoError(t, <-stopped)
 	_, err = net.Dial("tcp", l.Addr().String())
 	require.Error(t, err, "the port is closed")
@@ -113,25 +118,25 @@ func TestNodeStopAnswersWaitingConnections(t *testing.T) {
 func TestStopTimeoutKeepsResponsesInOrder(t *testing.T) {
 	t.Parallel()
 	for range 20 {
-		m := startSingle(t, harness.Listen(t).(*net.TCPListener), t.TempDir(), storage.Options{})
+		m := servertest.StartSingle(t, harness.Listen(t).(*net.TCPListener), t.TempDir(), storage.Options{})
 		var clients sync.WaitGroup
 		answered := make(chan struct{}, 4)
 		for range 4 {
-			p := newPeer(t, m.Addr().String())
+			p := servertest.NewPeer(t, m.Addr().String())
 			var b []byte
 			for range 1000 {
 				b, _ = wire.AppendRequest{Value: []byte("v")}.AppendTo(b)
 				b = wire.ReadRequest{}.AppendTo(b)
 			}
 			clients.Go(func() {
-				for err := error(nil); err == nil; _, err = p.c.Write(b) {
+				for err := error(nil); err == nil; _, err = p.Conn.Write(b) {
 				}
 			})
 			clients.Go(func() {
 				for n := 0; ; {
-					f, ok, err := p.d.Next()
+					f, ok, err := p.Decoder.Next()
 					if err == nil && !ok {
-						err = p.d.Fill()
+						err = p.Decoder.Fill()
 					}
 					if err != nil {
 						return
@@ -186,12 +191,12 @@ func TestFirstStartOnAFullDisk(t *testing.T) {
 		}
 	}
 	require.NoError(t, log.Close())
-	m := startSingle(t, harness.Listen(t).(*net.TCPListener), dir, o)
-	require.Equal(t, value, newPeer(t, m.Addr().String()).value(0))
+	m := servertest.StartSingle(t, harness.Listen(t).(*net.TCPListener), dir, o)
+	require.Equal(t, value, servertest.NewPeer(t, m.Addr().String()).Value(0))
 	require.NoError(t, m.Stop(t.Context()))
 
 	damageHeader(t, dir)
-	_, err = StartMember(MemberOptions{
+	_, err = server.StartMember(server.MemberOptions{
 		Dir:      dir,
 		Listener: harness.Listen(t).(*net.TCPListener),
 		Storage:  storage.Options{SegmentBytes: storage.MinSegmentBytes},

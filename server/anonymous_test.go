@@ -1,4 +1,4 @@
-package server
+package server_test
 
 import (
 	"net"
@@ -12,11 +12,13 @@ import (
 
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/server"
+	"github.com/zue-log/zue/server/internal/servertest"
 )
 
 // disguisingListener listens on loopback, but makes new connections appear to come from another address.
 type disguisingListener struct {
-	Listener
+	server.Listener
 	remote *atomic.Value // a string
 }
 
@@ -38,10 +40,12 @@ func (l disguisingListener) Accept() (net.Conn, error) {
 
 const publicAddress, publicNodeAddress = "203.0.113.7", "198.51.100.7" // reserved for documentation
 
-func startDisguising(t *testing.T, nodes int, address string, allowAnonymous bool) (c *testCluster, remote *atomic.Value) {
+func startDisguising(
+	t *testing.T, nodes int, address string, allowAnonymous bool,
+) (c *servertest.Cluster, remote *atomic.Value) {
 	remote = new(atomic.Value)
 	remote.Store(address)
-	return startCluster(t, nodes, func(o *MemberOptions) {
+	return servertest.StartCluster(t, nodes, func(o *server.MemberOptions) {
 		o.Listener, o.Server.AllowAnonymous = disguisingListener{o.Listener, remote}, allowAnonymous
 	}), remote
 }
@@ -50,36 +54,38 @@ func TestPublicClientsNeedUsers(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
 	c, remote := startDisguising(t, 1, publicAddress, false)
-	n := c.nodes[0]
-	web := newAPI(t, n.addr)
+	n := c.Nodes[0]
+	web := servertest.NewAPI(t, n.Address)
 	for _, route := range []string{"GET /v1/topics", "GET /status", "GET /metrics", "GET /subjects"} {
-		require.Contains(t, web.want(http.StatusForbidden, route, ""), "--allow-anonymous")
+		require.Contains(t, web.Want(http.StatusForbidden, route, ""), "--allow-anonymous")
 	}
-	web.want(http.StatusOK, "GET /livez", "")
-	p := peerOn(t, dial(t, n.addr))
-	p.send(wire.PartitionReadRequest{})
-	p.refused(wire.CodeUnauthenticated)
-	require.Error(t, kafkaClient(t, n.addr, kgo.RequestRetries(0)).Ping(ctx))
-	require.NotEmpty(t, c.logged("--allow-anonymous"), "Kafka's protocol cannot tell the client why")
+	web.Want(http.StatusOK, "GET /livez", "")
+	p := servertest.PeerOn(t, servertest.Dial(t, n.Address))
+	p.Send(wire.PartitionReadRequest{})
+	p.Refused(wire.CodeUnauthenticated)
+	require.Error(t, servertest.KafkaClient(t, n.Address, kgo.RequestRetries(0)).Ping(ctx))
+	require.NotEmpty(t, c.Logged("--allow-anonymous"), "Kafka's protocol cannot tell the client why")
 
 	remote.Store("100.64.0.1")
-	require.NoError(t, kafkaClient(t, n.addr).Ping(ctx))
+	require.NoError(t, servertest.KafkaClient(t, n.Address).Ping(ctx))
 
 	// An admin key works from anywhere, so that the first user can be added.
 	remote.Store(publicAddress)
-	require.NoError(t, connect(t, n.addr, withKey(t, n.dir, nil)).AddUser(ctx, "root", passwordOf("root")))
-	_, err := connect(t, n.addr, client.Options{User: "root", Password: passwordOf("root")}).Users(ctx)
+	require.NoError(t, servertest.Connect(t, n.Address, servertest.WithKey(t, n.Dir, nil)).AddUser(ctx, "root",
+		servertest.PasswordOf("root")))
+	_, err := servertest.Connect(t, n.Address,
+		client.Options{User: "root", Password: servertest.PasswordOf("root")}).Users(ctx)
 	require.NoError(t, err)
 
 	c, _ = startDisguising(t, 1, publicAddress, true)
-	newAPI(t, c.nodes[0].addr).want(http.StatusOK, "GET /v1/topics", "")
+	servertest.NewAPI(t, c.Nodes[0].Address).Want(http.StatusOK, "GET /v1/topics", "")
 }
 
 func TestNodesWithPublicAddressesAreServed(t *testing.T) {
 	t.Parallel()
 	c, remote := startDisguising(t, 3, publicNodeAddress, false)
-	address := c.leader().addr
-	newAPI(t, address).want(http.StatusOK, "GET /v1/topics", "")
+	address := c.Leader().Address
+	servertest.NewAPI(t, address).Want(http.StatusOK, "GET /v1/topics", "")
 	remote.Store(publicAddress)
-	newAPI(t, address).want(http.StatusForbidden, "GET /v1/topics", "")
+	servertest.NewAPI(t, address).Want(http.StatusForbidden, "GET /v1/topics", "")
 }

@@ -1,4 +1,4 @@
-package server
+package server_test
 
 import (
 	"errors"
@@ -16,72 +16,38 @@ import (
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/rebuild"
-	"github.com/zue-log/zue/server/internal/broker"
+	"github.com/zue-log/zue/server"
 	"github.com/zue-log/zue/server/internal/cluster"
+	"github.com/zue-log/zue/server/internal/servertest"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/bucket"
 	"github.com/zue-log/zue/storage/repository"
 	"github.com/zue-log/zue/storage/vfs"
 )
 
-// grow adds all other nodes to the first one, and waits until they are voters.
-func (c *testCluster) grow() {
-	first := c.nodes[0]
-	for _, n := range c.nodes[1:] {
-		system := first.instance().broker.System()
-		_, err := broker.Call(&system, api.AddNode,
-			api.NewNode{Node: uint16(n.id), Address: n.addr, Leader: first.addr, Force: true})
-		require.NoError(c.t, err)
-	}
-	c.whole(first.Status().EndOffset)
-	c.awaitPeersSeen()
-}
-
-// awaitPeersSeen waits until each node has saved the addresses of all others.
-func (c *testCluster) awaitPeersSeen() {
-	for _, n := range c.nodes {
-		c.eventually("saved addresses", func() error {
-			text, _ := os.ReadFile(filepath.Join(n.dir, cluster.PeersFile))
-			if strings.Count(string(text), "127.0.0.1") != len(c.nodes)-1 {
-				return fmt.Errorf("node %d has %q", n.id, text)
-			}
-			return nil
-		})
-	}
-}
-
-// changeOptions changes the options with which nodes start from now on.
-func (c *testCluster) changeOptions(change func(*MemberOptions)) {
-	before := c.tune
-	c.tune = func(o *MemberOptions) {
-		before(o)
-		change(o)
-	}
-}
-
-func stopNodes(nodes ...*testNode) {
+func stopNodes(nodes ...*servertest.Node) {
 	for _, n := range nodes {
-		n.stop()
+		n.Shutdown()
 	}
 }
 
-func startNodes(nodes ...*testNode) {
+func startNodes(nodes ...*servertest.Node) {
 	for _, n := range nodes {
-		n.start()
+		n.Start()
 	}
 }
 
 // startEmpty starts stopped nodes with new directories.
-func startEmpty(nodes ...*testNode) {
+func startEmpty(nodes ...*servertest.Node) {
 	for _, n := range nodes {
-		n.dir = n.t.TempDir()
-		n.start()
+		n.Dir = n.T.TempDir()
+		n.Start()
 	}
 }
 
-func (n *testNode) awaitWarning(text string) {
-	n.t.Helper()
-	n.eventually("a warning with "+text, func() error {
+func awaitNodeWarning(n *servertest.Node, text string) {
+	n.T.Helper()
+	n.Eventually("a warning with "+text, func() error {
 		if all := strings.Join(n.Status().Warnings, "\n"); !strings.Contains(all, text) {
 			return errors.New(all)
 		}
@@ -90,27 +56,27 @@ func (n *testNode) awaitWarning(text string) {
 }
 
 // requireSuperseded waits until the node has ended, and checks that it does not start again.
-func (n *testNode) requireSuperseded() {
-	n.t.Helper()
-	require.ErrorIs(n.t, n.ended(), ErrSuperseded)
-	_, err := StartMember(n.options(n.listen()))
-	require.ErrorIs(n.t, err, ErrSuperseded)
-	require.ErrorContains(n.t, err, "zue-server rejoin "+n.dir)
+func requireSuperseded(n *servertest.Node) {
+	n.T.Helper()
+	require.ErrorIs(n.T, awaitEnd(n), server.ErrSuperseded)
+	_, err := server.StartMember(n.Options(n.Listen()))
+	require.ErrorIs(n.T, err, server.ErrSuperseded)
+	require.ErrorContains(n.T, err, "zue-server rejoin "+n.Dir)
 }
 
 // rejoin resolves the refusal, starts the node, and returns the directory with its former log.
-func (n *testNode) rejoin() string {
-	old, err := Rejoin(n.dir)
-	require.NoError(n.t, err)
-	n.start()
+func rejoin(n *servertest.Node) string {
+	old, err := server.Rejoin(n.Dir)
+	require.NoError(n.T, err)
+	n.Start()
 	return old
 }
 
 // requireNotSuperseded checks that the node has not accepted a testimony. A node saves its refusal before it responds
 // to the dialer.
-func (n *testNode) requireNotSuperseded() {
-	n.t.Helper()
-	require.NoError(n.t, cluster.CheckSuperseded(n.dir))
+func requireNotSuperseded(n *servertest.Node) {
+	n.T.Helper()
+	require.NoError(n.T, cluster.CheckSuperseded(n.Dir))
 }
 
 func TestWipedNodeOfGrownClusterServesNobody(t *testing.T) {
@@ -126,33 +92,34 @@ func TestWipedNodeOfGrownClusterServesNobody(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			c := newServers(t, t.TempDir(), 3)
-			first, lost := c.nodes[0], c.nodes[test.index]
-			require.NoError(t, connect(t, first.addr, withKey(t, first.dir, nil)).AddUser(t.Context(), "root", passwordOf("root")))
-			secret := writeFile(t, filepath.Join(t.TempDir(), "secret"), testSecret)
-			c.changeOptions(func(o *MemberOptions) { o.SecretFile = secret })
+			c := servertest.NewServers(t, t.TempDir(), 3)
+			first, lost := c.Nodes[0], c.Nodes[test.index]
+			require.NoError(t, servertest.Connect(t, first.Address, servertest.WithKey(t, first.Dir, nil)).
+				AddUser(t.Context(), "root", servertest.PasswordOf("root")))
+			secret := servertest.WriteFile(t, filepath.Join(t.TempDir(), "secret"), servertest.Secret)
+			c.ChangeOptions(func(o *server.MemberOptions) { o.SecretFile = secret })
 			if test.tls {
-				ca := newCA(t)
-				files := ca.files(t.TempDir(), ca.issue(true, time.Hour))
-				c.changeOptions(func(o *MemberOptions) { o.TLS = files })
+				ca := servertest.NewCA(t)
+				files := ca.Files(t.TempDir(), ca.Issue(true, time.Hour))
+				c.ChangeOptions(func(o *server.MemberOptions) { o.TLS = files })
 			}
-			stopNodes(c.nodes...)
-			startNodes(c.nodes...)
-			c.grow()
+			stopNodes(c.Nodes...)
+			startNodes(c.Nodes...)
+			c.Grow()
 			end := first.Status().EndOffset
 
-			lost.stop()
-			c.changeOptions(func(o *MemberOptions) { o.Join = false })
+			lost.Shutdown()
+			c.ChangeOptions(func(o *server.MemberOptions) { o.Join = false })
 			if test.forgetsSecret {
-				c.changeOptions(func(o *MemberOptions) { o.SecretFile = "" })
+				c.ChangeOptions(func(o *server.MemberOptions) { o.SecretFile = "" })
 			}
 			startEmpty(lost)
-			lost.requireSuperseded()
+			requireSuperseded(lost)
 
-			c.changeOptions(func(o *MemberOptions) { o.SecretFile = secret })
-			lost.rejoin()
-			c.whole(end)
-			require.True(t, lost.instance().users.AuthRequired())
+			c.ChangeOptions(func(o *server.MemberOptions) { o.SecretFile = secret })
+			rejoin(lost)
+			c.AwaitWhole(end)
+			require.True(t, lost.Instance().Users.AuthRequired())
 		})
 	}
 }
@@ -162,45 +129,45 @@ func TestSupersededNodeKeepsWhatItAcknowledged(t *testing.T) {
 	for _, disk := range []string{"empty", "snapshot of the single server", "snapshot with a learner"} {
 		t.Run(disk, func(t *testing.T) {
 			t.Parallel()
-			c := newServers(t, t.TempDir(), 3)
-			first, replacement := c.nodes[0], t.TempDir()
-			first.dial().append("of the cluster")
+			c := servertest.NewServers(t, t.TempDir(), 3)
+			first, replacement := c.Nodes[0], t.TempDir()
+			first.Dial().Append("of the cluster")
 			if disk == "snapshot with a learner" {
-				first.add(c.nodes[1])
-				c.nodes[1].awaitWarning("does not vote yet")
+				first.Add(c.Nodes[1])
+				awaitNodeWarning(c.Nodes[1], "does not vote yet")
 			}
 			if disk != "empty" {
-				first.stop()
-				require.NoError(t, os.CopyFS(replacement, os.DirFS(first.dir)))
-				first.start()
-				c.eventually("a ready server", first.Ready)
+				first.Shutdown()
+				require.NoError(t, os.CopyFS(replacement, os.DirFS(first.Dir)))
+				first.Start()
+				c.Eventually("a ready server", first.Ready)
 			}
-			c.grow()
-			stopNodes(c.nodes...)
+			c.Grow()
+			stopNodes(c.Nodes...)
 
-			first.dir = replacement
-			first.start()
-			open := first.dial()
-			offset := open.append("meanwhile")
-			startNodes(c.nodes[1:]...)
-			first.requireSuperseded()
-			_, err := open.c.Read(make([]byte, 1))
+			first.Dir = replacement
+			first.Start()
+			open := first.Dial()
+			offset := open.Append("meanwhile")
+			startNodes(c.Nodes[1:]...)
+			requireSuperseded(first)
+			_, err := open.Conn.Read(make([]byte, 1))
 			require.Error(t, err)
 			require.NotErrorIs(t, err, os.ErrDeadlineExceeded)
 			if disk != "empty" {
-				require.ErrorContains(t, StaySeparate(first.dir), "zue-server restore")
+				require.ErrorContains(t, server.StaySeparate(first.Dir), "zue-server restore")
 			}
 
-			old := first.rejoin()
-			c.whole(1)
-			require.Equal(t, "of the cluster", first.dial().value(0))
+			old := rejoin(first)
+			c.AwaitWhole(1)
+			require.Equal(t, "of the cluster", first.Dial().Value(0))
 			src, err := rebuild.Open(t.Context(), old, rebuild.Options{Copy: true})
 			require.NoError(t, err)
 			defer src.Close()
 			restored := t.TempDir()
 			_, err = src.Install(t.Context(), restored)
 			require.NoError(t, err)
-			require.Equal(t, "meanwhile", newServers(t, restored, 1).nodes[0].dial().value(offset))
+			require.Equal(t, "meanwhile", servertest.NewServers(t, restored, 1).Nodes[0].Dial().Value(offset))
 		})
 	}
 }
@@ -208,65 +175,67 @@ func TestSupersededNodeKeepsWhatItAcknowledged(t *testing.T) {
 // All nodes start while their volumes are not mounted. When one volume is back, both clusters dial each other.
 func TestOnlyTheLaterClusterStops(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 3)
-	c.awaitPeersSeen()
-	original := c.nodes[0]
-	volume := original.dir
-	stopNodes(c.nodes...)
-	startEmpty(c.nodes...)
-	c.awaitPeersSeen()
-	original.stop()
-	original.dir = volume
-	original.start()
-	for _, n := range c.nodes[1:] {
-		n.requireSuperseded()
-		require.NoError(t, StaySeparate(n.dir))
-		n.start()
-		n.awaitWarning("belongs to cluster")
+	c := servertest.StartCluster(t, 3)
+	c.AwaitPeersSeen()
+	original := c.Nodes[0]
+	volume := original.Dir
+	stopNodes(c.Nodes...)
+	startEmpty(c.Nodes...)
+	c.AwaitPeersSeen()
+	original.Shutdown()
+	original.Dir = volume
+	original.Start()
+	for _, n := range c.Nodes[1:] {
+		requireSuperseded(n)
+		require.NoError(t, server.StaySeparate(n.Dir))
+		n.Start()
+		awaitNodeWarning(n, "belongs to cluster")
 	}
-	original.awaitWarning("belongs to cluster")
-	for _, n := range c.nodes {
-		n.requireNotSuperseded()
+	awaitNodeWarning(original, "belongs to cluster")
+	for _, n := range c.Nodes {
+		requireNotSuperseded(n)
 	}
 }
 
 func TestOldNodeCannotStopRecoveredCluster(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 3)
-	c.whole(0)
-	c.awaitPeersSeen()
-	stopNodes(c.nodes...)
-	survivor, stale := c.nodes[0], c.nodes[1]
-	src, err := rebuild.Open(t.Context(), survivor.dir, rebuild.Options{})
+	c := servertest.StartCluster(t, 3)
+	c.AwaitWhole(0)
+	c.AwaitPeersSeen()
+	stopNodes(c.Nodes...)
+	survivor, stale := c.Nodes[0], c.Nodes[1]
+	src, err := rebuild.Open(t.Context(), survivor.Dir, rebuild.Options{})
 	require.NoError(t, err)
 	defer src.Close()
-	_, err = src.Replace(t.Context(), survivor.dir, rebuild.OldPath(vfs.OS{}, survivor.dir, "before", time.Now()))
+	_, err = src.Replace(t.Context(), survivor.Dir, rebuild.OldPath(vfs.OS{}, survivor.Dir, "before", time.Now()))
 	require.NoError(t, err)
 	startNodes(survivor, stale)
-	stale.awaitWarning("belongs to cluster")
-	survivor.requireNotSuperseded()
+	awaitNodeWarning(stale, "belongs to cluster")
+	requireNotSuperseded(survivor)
 }
 
 func TestMistypedAddressCannotStopAnotherServer(t *testing.T) {
 	t.Parallel()
-	c := newServers(t, t.TempDir(), 3)
-	c.grow()
-	c.nodes[0].stop()
-	other := newServers(t, t.TempDir(), 1).nodes[0]
-	led := c.leader()
-	require.NoError(t, connect(t, led.addr, client.Options{}).AddNode(t.Context(), api.NewNode{Node: 1, Address: other.addr, Replace: true}))
-	led.awaitWarning("belongs to cluster")
-	other.requireNotSuperseded()
+	c := servertest.NewServers(t, t.TempDir(), 3)
+	c.Grow()
+	c.Nodes[0].Shutdown()
+	other := servertest.NewServers(t, t.TempDir(), 1).Nodes[0]
+	led := c.Leader()
+	require.NoError(t, servertest.Connect(t, led.Address, client.Options{}).AddNode(t.Context(),
+		api.NewNode{Node: 1, Address: other.Address, Replace: true}))
+	awaitNodeWarning(led, "belongs to cluster")
+	requireNotSuperseded(other)
 }
 
 func TestStrangerCannotStopProtectedServer(t *testing.T) {
 	t.Parallel()
-	withUsers := newServers(t, t.TempDir(), 1).nodes[0]
-	require.NoError(t, connect(t, withUsers.addr, withKey(t, withUsers.dir, nil)).AddUser(t.Context(), "root", passwordOf("root")))
-	secret := writeFile(t, filepath.Join(t.TempDir(), "secret"), testSecret)
-	withSecret := startCluster(t, 1, func(o *MemberOptions) { o.SecretFile = secret }).nodes[0]
-	for _, n := range []*testNode{withUsers, withSecret} {
-		conn, err := net.Dial("tcp", n.addr)
+	withUsers := servertest.NewServers(t, t.TempDir(), 1).Nodes[0]
+	require.NoError(t, servertest.Connect(t, withUsers.Address, servertest.WithKey(t, withUsers.Dir, nil)).
+		AddUser(t.Context(), "root", servertest.PasswordOf("root")))
+	secret := servertest.WriteFile(t, filepath.Join(t.TempDir(), "secret"), servertest.Secret)
+	withSecret := servertest.StartCluster(t, 1, func(o *server.MemberOptions) { o.SecretFile = secret }).Nodes[0]
+	for _, n := range []*servertest.Node{withUsers, withSecret} {
+		conn, err := net.Dial("tcp", n.Address)
 		require.NoError(t, err)
 		defer conn.Close()
 		hello := wire.PeerHello{
@@ -276,19 +245,19 @@ func TestStrangerCannotStopProtectedServer(t *testing.T) {
 		require.NoError(t, err)
 		_, err = wire.Exchange(conn, wire.PeerProof{}.AppendTo(nil), wire.TypePeerWelcome)
 		require.ErrorContains(t, err, "secret")
-		n.requireNotSuperseded()
+		requireNotSuperseded(n)
 	}
 }
 
 func TestWipedMajoritySaysWhatToDo(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 3)
-	c.whole(0)
-	stopNodes(c.nodes...)
-	c.nodes[2].start()
-	startEmpty(c.nodes[:2]...)
-	for _, n := range c.nodes[:2] {
-		n.awaitWarning("zue-server recover")
+	c := servertest.StartCluster(t, 3)
+	c.AwaitWhole(0)
+	stopNodes(c.Nodes...)
+	c.Nodes[2].Start()
+	startEmpty(c.Nodes[:2]...)
+	for _, n := range c.Nodes[:2] {
+		awaitNodeWarning(n, "zue-server recover")
 		require.Error(t, n.Ready())
 	}
 }
@@ -297,65 +266,65 @@ func TestBucketOfEarlierClusterPreventsBootstrap(t *testing.T) {
 	t.Parallel()
 	b := bucket.Dir{Path: t.TempDir()}
 	require.NoError(t, repository.WriteHead(t.Context(), b, 7, storage.Position{}))
-	c := startCluster(t, 3, func(o *MemberOptions) { o.Backup.Bucket = b })
+	c := servertest.StartCluster(t, 3, func(o *server.MemberOptions) { o.Backup.Bucket = b })
 	requireRefusal := func() {
-		for _, n := range c.nodes {
-			n.awaitWarning("zue-server restore")
+		for _, n := range c.Nodes {
+			awaitNodeWarning(n, "zue-server restore")
 			require.Equal(t, api.RoleWaiting, n.Status().Role)
 			require.Error(t, n.Ready())
 		}
-		stopNodes(c.nodes...)
+		stopNodes(c.Nodes...)
 	}
 	requireRefusal()
 
 	require.NoError(t, errors.Join(os.RemoveAll(b.Path), os.Mkdir(b.Path, 0o700))) // as if the share were not mounted
-	startNodes(c.nodes...)
+	startNodes(c.Nodes...)
 	requireRefusal()
 
-	for _, n := range c.nodes {
-		require.NoError(t, StaySeparate(n.dir))
-		n.start()
+	for _, n := range c.Nodes {
+		require.NoError(t, server.StaySeparate(n.Dir))
+		n.Start()
 	}
-	c.whole(0)
+	c.AwaitWhole(0)
 }
 
 func TestWipedNodeRejoinsWhateverItsBucketSays(t *testing.T) {
 	t.Parallel()
 	b := bucket.Dir{Path: t.TempDir()}
-	c := startCluster(t, 3, func(o *MemberOptions) { o.Backup.Bucket = b })
-	c.leader().dial().append("a")
-	c.eventually("an owner of the bucket", func() error {
+	c := servertest.StartCluster(t, 3, func(o *server.MemberOptions) { o.Backup.Bucket = b })
+	c.Leader().Dial().Append("a")
+	c.Eventually("an owner of the bucket", func() error {
 		if err := repository.CheckOwner(t.Context(), b, 0); !errors.Is(err, repository.ErrForeign) {
 			return fmt.Errorf("the check has returned %v", err)
 		}
 		return nil
 	})
-	unusable := writeFile(t, filepath.Join(t.TempDir(), "file"), "not a directory")
+	unusable := servertest.WriteFile(t, filepath.Join(t.TempDir(), "file"), "not a directory")
 	for _, b.Path = range []string{b.Path, unusable} {
-		c.whole(1)
-		n := c.followers(c.leader())[0]
-		n.stop()
+		c.AwaitWhole(1)
+		n := c.Followers(c.Leader())[0]
+		n.Shutdown()
 		startEmpty(n)
-		c.whole(1)
+		c.AwaitWhole(1)
 		require.NotContains(t, fmt.Sprint(n.Status().Warnings), "new cluster")
-		n.stop()
-		n.start() // although its bucket may never have worked
+		n.Shutdown()
+		n.Start() // although its bucket may never have worked
 	}
 }
 
 func TestNodeWithTheOnlyCopyRefusesAndKeepsIt(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 3)
-	c.whole(0)
-	c.leader().dial().append("on all nodes")
-	c.whole(1)
-	stopNodes(c.nodes...)
-	keeper, rolledBack, snapshot := c.nodes[0], c.nodes[1], t.TempDir()
-	require.NoError(t, os.CopyFS(snapshot, os.DirFS(rolledBack.dir)))
+	c := servertest.StartCluster(t, 3)
+	c.AwaitWhole(0)
+	c.Leader().Dial().Append("on all nodes")
+	c.AwaitWhole(1)
+	stopNodes(c.Nodes...)
+	keeper, rolledBack, snapshot := c.Nodes[0], c.Nodes[1], t.TempDir()
+	require.NoError(t, os.CopyFS(snapshot, os.DirFS(rolledBack.Dir)))
 	startNodes(keeper, rolledBack)
-	c.eventually("a ready node", keeper.Ready)
-	offset := c.leader().dial().append("the only copy")
-	c.eventually("a node that knows of the commit", func() error {
+	c.Eventually("a ready node", keeper.Ready)
+	offset := c.Leader().Dial().Append("the only copy")
+	c.Eventually("a node that knows of the commit", func() error {
 		if committed := keeper.Status().CommittedOffset; committed <= offset {
 			return fmt.Errorf("committed offset %d", committed)
 		}
@@ -363,23 +332,23 @@ func TestNodeWithTheOnlyCopyRefusesAndKeepsIt(t *testing.T) {
 	})
 	stopNodes(keeper, rolledBack)
 
-	rolledBack.dir = snapshot
-	startNodes(c.nodes[1:]...)
-	c.eventually("a ready node", rolledBack.Ready)
-	c.leader().dial().append("another history")
-	keeper.start()
-	keeper.requireSuperseded()
-	require.ErrorContains(t, cluster.CheckSuperseded(keeper.dir),
+	rolledBack.Dir = snapshot
+	startNodes(c.Nodes[1:]...)
+	c.Eventually("a ready node", rolledBack.Ready)
+	c.Leader().Dial().Append("another history")
+	keeper.Start()
+	requireSuperseded(keeper)
+	require.ErrorContains(t, cluster.CheckSuperseded(keeper.Dir),
 		"the only copy of acknowledged records, from global offset")
 
-	old := keeper.rejoin()
-	c.whole(2)
-	require.Equal(t, "another history", keeper.dial().value(offset))
+	old := rejoin(keeper)
+	c.AwaitWhole(2)
+	require.Equal(t, "another history", keeper.Dial().Value(offset))
 	src, err := rebuild.Open(t.Context(), old, rebuild.Options{Copy: true})
 	require.NoError(t, err)
 	defer src.Close()
 	restored := t.TempDir()
 	_, err = src.Install(t.Context(), restored)
 	require.NoError(t, err)
-	require.Equal(t, "the only copy", newServers(t, restored, 1).nodes[0].dial().value(offset))
+	require.Equal(t, "the only copy", servertest.NewServers(t, restored, 1).Nodes[0].Dial().Value(offset))
 }

@@ -1,4 +1,4 @@
-package server
+package server_test
 
 import (
 	"context"
@@ -12,6 +12,8 @@ import (
 
 	"github.com/zue-log/zue/replication"
 	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/server"
+	"github.com/zue-log/zue/server/internal/servertest"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/bucket"
 	"github.com/zue-log/zue/storage/repository"
@@ -20,7 +22,7 @@ import (
 
 // startWithBucket starts a new single server, and stops it again.
 func startWithBucket(t *testing.T, b bucket.Bucket) error {
-	m, err := StartMember(MemberOptions{
+	m, err := server.StartMember(server.MemberOptions{
 		Dir: t.TempDir(), Listener: harness.Listen(t).(*net.TCPListener), Backup: replication.Backup{Bucket: b},
 	})
 	if err != nil {
@@ -31,8 +33,8 @@ func startWithBucket(t *testing.T, b bucket.Bucket) error {
 
 func TestNewServerRefusesBucketWithBackupsOfClient(t *testing.T) {
 	t.Parallel()
-	_, s, log := start(t, storage.Options{})
-	s.append(t, storage.Record{Value: []byte("a")})
+	_, s, log := servertest.Start(t, storage.Options{})
+	s.Append(t, storage.Record{Value: []byte("a")})
 	snap, err := log.Snapshot(core.BackupState)
 	require.NoError(t, err)
 	defer snap.Release()
@@ -65,7 +67,7 @@ func TestStuckBucketDoesNotBlockTheStart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := stuckBucket{released: make(chan struct{})}
 		defer close(b.released)
-		m := &Member{opts: MemberOptions{Dir: t.TempDir(), Backup: replication.Backup{Bucket: b}}}
-		require.ErrorContains(t, m.checkBucket(), "no response within 10s")
+		o := server.MemberOptions{Dir: t.TempDir(), Backup: replication.Backup{Bucket: b}}
+		require.ErrorContains(t, server.CheckBucket(o), "no response within 10s")
 	})
 }

@@ -1,4 +1,4 @@
-package server
+package server_test
 
 import (
 	"context"
@@ -17,51 +17,9 @@ import (
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/core"
-	"github.com/zue-log/zue/server/conf"
+	"github.com/zue-log/zue/server/internal/servertest"
 	"github.com/zue-log/zue/storage"
-	"github.com/zue-log/zue/tests/harness"
 )
-
-// newServers returns a test cluster whose first node is a single server with this data directory. The others are new
-// nodes, which wait until they are added.
-func newServers(t *testing.T, dir string, n int) *testCluster {
-	c := &testCluster{t: t, tune: func(o *MemberOptions) { o.Conf, o.Join = conf.Conf{}, o.Self > 1 }}
-	for i := range n {
-		l := harness.Listen(t)
-		node := &testNode{
-			testCluster: c,
-			id:          core.NodeID(i + 1),
-			addr:        l.Addr().String(),
-			dir:         filepath.Join(t.TempDir(), "data"),
-			log:         &harness.Output{},
-		}
-		if i == 0 {
-			node.dir = dir
-		}
-		c.nodes = append(c.nodes, node)
-		node.startOn(l)
-	}
-	t.Cleanup(func() {
-		for _, node := range c.nodes {
-			if node.Member != nil {
-				node.stop()
-			}
-			if t.Failed() {
-				t.Logf("log of node %d:\n%s", node.id, node.log)
-			}
-		}
-	})
-	return c
-}
-
-// add asks node to add another one.
-func (n *testNode) add(other *testNode) {
-	n.t.Helper()
-	p := n.dial()
-	p.send(callOf(api.AddNode, api.NewNode{Node: uint16(other.id), Address: other.addr, Leader: n.addr, Force: true}))
-	f := p.frame()
-	require.Equal(n.t, wire.TypeCallResponse, f.Type, "%q", f.Payload)
-}
 
 // A log of the storage library becomes that of a single server, which then becomes a cluster of three nodes without a
 // restart. The nodes restart without a cluster.conf. In the end, one node is left.
@@ -74,77 +32,77 @@ func TestGrowAndShrink(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, log.Close())
 
-	c := newServers(t, dir, 3)
-	first := c.nodes[0]
-	p := first.dial()
-	require.EqualValues(t, 1, p.append("alone"))
+	c := servertest.NewServers(t, dir, 3)
+	first := c.Nodes[0]
+	p := first.Dial()
+	require.EqualValues(t, 1, p.Append("alone"))
 	st := first.Status()
 	require.Equal(t, "standalone", st.Role)
 	require.Equal(t, "an acknowledged record is on disk", st.SyncMeaning)
 	require.Empty(t, st.Warnings)
-	waiting := c.nodes[1].Status()
+	waiting := c.Nodes[1].Status()
 	require.Equal(t, "waiting", waiting.Role)
 	require.Contains(t, waiting.Warnings[0], "waits until it is added to a cluster")
 
-	first.add(c.nodes[1])
-	require.EqualValues(t, 2, p.append("b"))
-	c.eventually("a learner", func() error {
+	first.Add(c.Nodes[1])
+	require.EqualValues(t, 2, p.Append("b"))
+	c.Eventually("a learner", func() error {
 		if st := first.Status(); len(st.Cluster.Learners) != 1 || len(st.Cluster.Voters) != 1 || !st.Cluster.Replicas[0].InSync || st.Role != "leader" {
 			return fmt.Errorf("%s, %+v", st.Role, st.Cluster)
 		}
 		return nil
 	})
-	first.add(c.nodes[2])
-	require.EqualValues(t, 3, p.append("c"))
-	c.whole(4)
+	first.Add(c.Nodes[2])
+	require.EqualValues(t, 3, p.Append("c"))
+	c.AwaitWhole(4)
 
-	for _, n := range c.nodes {
-		n.stop()
+	for _, n := range c.Nodes {
+		n.Shutdown()
 	}
-	for _, n := range c.nodes {
-		n.start()
+	for _, n := range c.Nodes {
+		n.Start()
 	}
-	led := c.leader()
-	require.EqualValues(t, 4, led.dial().append("d"))
-	c.whole(5)
-	for _, n := range c.nodes {
-		require.Equal(t, n.addr, n.Status().Cluster.Address)
+	led := c.Leader()
+	require.EqualValues(t, 4, led.Dial().Append("d"))
+	c.AwaitWhole(5)
+	for _, n := range c.Nodes {
+		require.Equal(t, n.Address, n.Status().Cluster.Address)
 		require.Len(t, n.Status().Cluster.Nodes, 3)
 		require.Empty(t, n.Status().Warnings)
 	}
 
 	// The leader is among the nodes that leave.
-	left := c.followers(led)[0]
-	gone := c.followers(left)
-	p = led.dial()
-	p.send(callOf(api.RemoveNodes, api.NodeIDs{Nodes: []uint16{uint16(gone[0].id), uint16(gone[1].id)}}))
-	f := p.frame()
+	left := c.Followers(led)[0]
+	gone := c.Followers(left)
+	p = led.Dial()
+	p.Send(servertest.CallOf(api.RemoveNodes, api.NodeIDs{Nodes: []uint16{uint16(gone[0].ID), uint16(gone[1].ID)}}))
+	f := p.Frame()
 	require.Equal(t, wire.TypeCallResponse, f.Type, "%q", f.Payload)
-	c.eventually("one node", func() error {
+	c.Eventually("one node", func() error {
 		if st := left.Status(); st.Role != "standalone" {
 			return fmt.Errorf("%s, %+v", st.Role, st.Cluster)
 		}
 		return nil
 	})
-	require.EqualValues(t, 5, left.dial().append("e"))
+	require.EqualValues(t, 5, left.Dial().Append("e"))
 	for _, n := range gone {
-		n.stop()
+		n.Shutdown()
 	}
-	left.stop()
-	left.start()
-	require.EqualValues(t, 6, left.dial().append("f"))
+	left.Shutdown()
+	left.Start()
+	require.EqualValues(t, 6, left.Dial().Append("f"))
 }
 
 // A single server that was not started with Join cannot be added, and the reason says what to do.
 func TestAddServerOfAnotherCluster(t *testing.T) {
 	t.Parallel()
-	c := newServers(t, t.TempDir(), 1)
-	first := c.nodes[0]
-	stranger := newServers(t, t.TempDir(), 1).nodes[0]
-	stranger.dial().append("its own")
-	stranger.id = 2
-	first.add(stranger)
-	c.eventually("an explanation", func() error {
+	c := servertest.NewServers(t, t.TempDir(), 1)
+	first := c.Nodes[0]
+	stranger := servertest.NewServers(t, t.TempDir(), 1).Nodes[0]
+	stranger.Dial().Append("its own")
+	stranger.ID = 2
+	first.Add(stranger)
+	c.Eventually("an explanation", func() error {
 		for _, n := range first.Status().Cluster.Nodes {
 			if n.Node == 2 && n.LastError != "" {
 				require.Contains(t, n.LastError, "--join 2")
@@ -158,38 +116,38 @@ func TestAddServerOfAnotherCluster(t *testing.T) {
 // A removed node gets no new records, users or topics. So it sends its clients to the other nodes.
 func TestRemovedNodeSendsClientsAway(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 3)
-	c.whole(0)
-	led := c.leader()
-	gone := c.followers(led)[0]
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	c := servertest.StartCluster(t, 3)
+	c.AwaitWhole(0)
+	led := c.Leader()
+	gone := c.Followers(led)[0]
+	ctx, cancel := context.WithTimeout(t.Context(), servertest.Patience)
 	defer cancel()
-	reader, err := client.Dial(ctx, []string{gone.addr, led.addr}, client.Options{})
+	reader, err := client.Dial(ctx, []string{gone.Address, led.Address}, client.Options{})
 	require.NoError(t, err)
 	defer reader.Close()
 	tail := reader.Tail(0, client.TailOptions{Wait: 100 * time.Millisecond})
 	defer tail.Close()
-	led.dial().append("before")
+	led.Dial().Append("before")
 	require.True(t, tail.Next(ctx))
-	kafka := dial(t, gone.addr)
-	askKafka[*kmsg.MetadataResponse](t, kafka, &kmsg.MetadataRequest{})
+	kafka := servertest.Dial(t, gone.Address)
+	servertest.AskKafka[*kmsg.MetadataResponse](t, kafka, &kmsg.MetadataRequest{})
 
-	require.NoError(t, reader.Remove(ctx, uint16(gone.id)))
-	c.eventually("the removal", func() error {
+	require.NoError(t, reader.Remove(ctx, uint16(gone.ID)))
+	c.Eventually("the removal", func() error {
 		if st := gone.Status(); st.Role != "removed" || st.Cluster.Leader != 0 {
 			return fmt.Errorf("%s, with leader %d", st.Role, st.Cluster.Leader)
 		}
 		return nil
 	})
-	offset := led.dial().append("after")
+	offset := led.Dial().Append("after")
 	require.True(t, tail.Next(ctx), "%v", tail.Err())
 	require.Equal(t, "after", string(tail.Record().Value))
 	record, err := reader.Read(ctx, offset)
 	require.NoError(t, err)
 	require.Equal(t, "after", string(record.Value))
-	require.NotEqual(t, gone.addr, reader.Address())
-	require.NoError(t, kafka.SetDeadline(time.Now().Add(patience)))
-	sendKafka(t, kafka, &kmsg.MetadataRequest{})
+	require.NotEqual(t, gone.Address, reader.Address())
+	require.NoError(t, kafka.SetDeadline(time.Now().Add(servertest.Patience)))
+	servertest.SendKafka(t, kafka, &kmsg.MetadataRequest{})
 	_, err = kafka.Read(make([]byte, 1))
 	require.ErrorIs(t, err, io.EOF)
 }
@@ -197,14 +155,14 @@ func TestRemovedNodeSendsClientsAway(t *testing.T) {
 // A node that was down during its removal does not know of it. It has no leader, so it lets no reader wait for records.
 func TestFetchDoesNotWaitWithoutLeader(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 3)
-	c.whole(0)
-	c.nodes[0].stop()
-	c.nodes[1].stop()
-	reader, err := client.Dial(t.Context(), []string{c.nodes[2].addr}, client.Options{NoRetry: true})
+	c := servertest.StartCluster(t, 3)
+	c.AwaitWhole(0)
+	c.Nodes[0].Shutdown()
+	c.Nodes[1].Shutdown()
+	reader, err := client.Dial(t.Context(), []string{c.Nodes[2].Address}, client.Options{NoRetry: true})
 	require.NoError(t, err)
 	defer reader.Close()
-	c.eventually("a refusal", func() error {
+	c.Eventually("a refusal", func() error {
 		_, err := reader.Fetch(t.Context(), 0, client.FetchOptions{Wait: 10 * time.Millisecond})
 		if refusal := (*wire.Error)(nil); errors.As(err, &refusal) && refusal.Code == wire.CodeNotLeader {
 			return nil
@@ -217,18 +175,19 @@ func TestFetchDoesNotWaitWithoutLeader(t *testing.T) {
 // address.
 func TestAddKeepsNewAddressOfLeader(t *testing.T) {
 	t.Parallel()
-	ctx, c := t.Context(), newServers(t, t.TempDir(), 3) // without cluster.conf, so they announce no addresses
-	c.nodes[0].add(c.nodes[1])
-	c.nodes[0].add(c.nodes[2])
-	c.whole(0)
-	led := c.leader()
-	moved := core.Node{ID: led.id, Address: strings.Replace(led.addr, "127.0.0.1", "localhost", 1)}
+	// without cluster.conf, so they announce no addresses
+	ctx, c := t.Context(), servertest.NewServers(t, t.TempDir(), 3)
+	c.Nodes[0].Add(c.Nodes[1])
+	c.Nodes[0].Add(c.Nodes[2])
+	c.AwaitWhole(0)
+	led := c.Leader()
+	moved := core.Node{ID: led.ID, Address: strings.Replace(led.Address, "127.0.0.1", "localhost", 1)}
 	added := core.Node{ID: 4, Address: "127.0.0.1:1"}
-	require.NoError(t, led.current.cluster.Add(ctx, moved, led.addr))
+	require.NoError(t, led.Instance().Cluster.Add(ctx, moved, led.Address))
 	for range 2 { // the repetition waits until the change is applied
-		require.NoError(t, led.current.cluster.Add(ctx, added, led.addr))
+		require.NoError(t, led.Instance().Cluster.Add(ctx, added, led.Address))
 	}
-	nodes, err := led.current.node.Nodes(ctx)
+	nodes, err := led.Instance().Node.Nodes(ctx)
 	require.NoError(t, err)
 	require.Subset(t, nodes, []core.Node{moved, added})
 }

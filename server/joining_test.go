@@ -1,4 +1,4 @@
-package server
+package server_test
 
 import (
 	"os"
@@ -10,6 +10,8 @@ import (
 
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/server"
+	"github.com/zue-log/zue/server/internal/servertest"
 	"github.com/zue-log/zue/storage/vfs"
 )
 
@@ -35,12 +37,12 @@ func (f slowFile) Sync() error {
 // is saved. In between, it must not conclude from the empty log that the cluster has no users.
 func TestJoiningNodeNeverServesAnonymousClients(t *testing.T) {
 	t.Parallel()
-	c := startSecure(t, 3, false)
-	wiped := c.followers(c.led)[0]
-	wiped.stop()
-	wiped.startEmpty(func(o *MemberOptions) { o.Storage.FS = slowState{} })
-	c.eventually("the node asks for authentication", func() error {
-		err := wiped.listUsersAnonymously()
+	c := servertest.StartSecure(t, 3, false)
+	wiped := c.Followers(c.Led)[0]
+	wiped.Shutdown()
+	startEmptyWith(wiped, func(o *server.MemberOptions) { o.Storage.FS = slowState{} })
+	c.Eventually("the node asks for authentication", func() error {
+		err := listUsersAnonymously(wiped)
 		var refusal *wire.Error
 		require.ErrorAs(t, err, &refusal, "an anonymous client has the permissions of an administrator")
 		if refusal.Code != wire.CodeUnauthenticated {
@@ -54,34 +56,36 @@ func TestJoiningNodeNeverServesAnonymousClients(t *testing.T) {
 // one to the file.
 func TestJoiningNodeWithCorrectedSecretRefusesAnonymousClients(t *testing.T) {
 	t.Parallel()
-	c := startSecure(t, 3, false)
-	for _, n := range c.nodes {
-		n.stop()
+	c := servertest.StartSecure(t, 3, false)
+	for _, n := range c.Nodes {
+		n.Shutdown()
 	}
-	wiped := c.nodes[2]
-	wiped.startEmpty(func(o *MemberOptions) { writeFile(t, o.SecretFile, "changeme") })
-	require.NoError(t, wiped.listUsersAnonymously())
+	wiped := c.Nodes[2]
+	startEmptyWith(wiped, func(o *server.MemberOptions) { servertest.WriteFile(t, o.SecretFile, "changeme") })
+	require.NoError(t, listUsersAnonymously(wiped))
 
-	writeFile(t, wiped.opts.SecretFile, testSecret+"\nchangeme\n")
-	require.Eventually(t, func() bool { return len(wiped.keys.Secrets()) == 2 }, patience, 10*time.Millisecond)
+	servertest.WriteFile(t, wiped.Instance().Options.SecretFile, servertest.Secret+"\nchangeme\n")
+	require.Eventually(t, func() bool {
+		return len(wiped.Instance().Keys.Secrets()) == 2
+	}, servertest.Patience, 10*time.Millisecond)
 	var refusal *wire.Error
-	require.ErrorAs(t, wiped.listUsersAnonymously(), &refusal)
+	require.ErrorAs(t, listUsersAnonymously(wiped), &refusal)
 	require.Equal(t, wire.CodeOverloaded, refusal.Code)
 }
 
-// startEmpty starts a stopped node without its data.
-func (n *testNode) startEmpty(tune func(*MemberOptions)) {
-	require.NoError(n.t, os.RemoveAll(n.dir))
-	o := n.options(n.listen())
+// startEmptyWith starts a stopped node without its data.
+func startEmptyWith(n *servertest.Node, tune func(*server.MemberOptions)) {
+	require.NoError(n.T, os.RemoveAll(n.Dir))
+	o := n.Options(n.Listen())
 	tune(&o)
 	var err error
-	n.Member, err = StartMember(o)
-	require.NoError(n.t, err)
+	n.Member, err = server.StartMember(o)
+	require.NoError(n.T, err)
 }
 
-func (n *testNode) listUsersAnonymously() error {
-	conn := dial(n.t, n.addr)
+func listUsersAnonymously(n *servertest.Node) error {
+	conn := servertest.Dial(n.T, n.Address)
 	defer conn.Close()
-	_, err := wire.Exchange(conn, callOf(api.ListUsers, api.NamePage{}).AppendTo(nil), wire.TypeCallResponse)
+	_, err := wire.Exchange(conn, servertest.CallOf(api.ListUsers, api.NamePage{}).AppendTo(nil), wire.TypeCallResponse)
 	return err
 }

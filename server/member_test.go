@@ -1,4 +1,4 @@
-package server
+package server_test
 
 import (
 	"bytes"
@@ -17,7 +17,9 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/server"
 	"github.com/zue-log/zue/server/conf"
+	"github.com/zue-log/zue/server/internal/servertest"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 	"github.com/zue-log/zue/storage/vfs"
@@ -84,16 +86,16 @@ func (f failingFile) Sync() error {
 	return errors.Join(f.fs.fault(nil), f.File.Sync())
 }
 
-// ended waits until the member has ended, and returns its error.
-func (n *testNode) ended() error {
-	n.t.Helper()
+// awaitEnd waits until the member has ended, and returns its error.
+func awaitEnd(n *servertest.Node) error {
+	n.T.Helper()
 	m := n.Member
 	n.Member = nil
 	select {
 	case <-m.Done():
 		return m.Err()
-	case <-time.After(patience):
-		n.t.Fatal("the member is still running")
+	case <-time.After(servertest.Patience):
+		n.T.Fatal("the member is still running")
 		return nil
 	}
 }
@@ -103,33 +105,33 @@ func (n *testNode) ended() error {
 func TestClusterDiskFails(t *testing.T) {
 	t.Parallel()
 	disks := map[int]*failing{}
-	c := startCluster(t, 3, func(o *MemberOptions) {
+	c := servertest.StartCluster(t, 3, func(o *server.MemberOptions) {
 		if disks[int(o.Self)] == nil {
 			disks[int(o.Self)] = &failing{}
 		}
 		o.Storage.FS = disks[int(o.Self)]
 	})
-	led := c.leader()
-	p := led.dial()
-	p.append("a")
-	c.whole(1)
-	disks[int(led.id)].fail(syscall.EIO)
+	led := c.Leader()
+	p := led.Dial()
+	p.Append("a")
+	c.AwaitWhole(1)
+	disks[int(led.ID)].fail(syscall.EIO)
 	b, err := wire.AppendRequest{Value: []byte("b")}.AppendTo(nil)
 	require.NoError(t, err)
-	_, err = p.c.Write(b)
+	_, err = p.Conn.Write(b)
 	require.NoError(t, err)
-	p.refused(wire.CodeQuorumFailed)
-	err = led.ended()
+	p.Refused(wire.CodeQuorumFailed)
+	err = awaitEnd(led)
 	require.ErrorIs(t, err, syscall.EIO)
 	require.ErrorContains(t, err, "check the disk and its free space")
-	next := c.leader()
-	q := next.dial()
-	end := q.append("c") + 1
+	next := c.Leader()
+	q := next.Dial()
+	end := q.Append("c") + 1
 	require.GreaterOrEqual(t, end, uint64(2))
 
-	delete(disks, int(led.id)) // a new disk
-	led.start()
-	c.whole(end)
+	delete(disks, int(led.ID)) // a new disk
+	led.Start()
+	c.AwaitWhole(end)
 }
 
 // A running node finds damage that it cannot repair. It renames its data directory, and starts with an empty one on the
@@ -137,131 +139,132 @@ func TestClusterDiskFails(t *testing.T) {
 func TestClusterDamagedWhileRunning(t *testing.T) {
 	t.Parallel()
 	disks := map[int]*failing{}
-	c := startCluster(t, 3, func(o *MemberOptions) {
+	c := servertest.StartCluster(t, 3, func(o *server.MemberOptions) {
 		disks[int(o.Self)] = &failing{at: "damaged value"}
 		o.Storage.FS = disks[int(o.Self)]
 	})
-	led := c.leader()
-	p := led.dial()
-	p.append("a")
-	c.whole(1)
-	n := c.followers(led)[0]
+	led := c.Leader()
+	p := led.Dial()
+	p.Append("a")
+	c.AwaitWhole(1)
+	n := c.Followers(led)[0]
 	was := n.Status().Cluster.Incarnation
-	disks[int(n.id)].fail(fmt.Errorf("injected: %w", storage.ErrCorrupt))
-	p.append("damaged value")
-	c.eventually("renamed", func() error {
-		aside, err := filepath.Glob(n.dir + "/old/damaged-*")
+	disks[int(n.ID)].fail(fmt.Errorf("injected: %w", storage.ErrCorrupt))
+	p.Append("damaged value")
+	c.Eventually("renamed", func() error {
+		aside, err := filepath.Glob(n.Dir + "/old/damaged-*")
 		if len(aside) == 0 {
 			return errors.Join(errors.New("not yet"), err)
 		}
 		return nil
 	})
-	c.eventually("another incarnation", func() error {
+	c.Eventually("another incarnation", func() error {
 		if is := n.Status().Cluster.Incarnation; is == was {
 			return errors.New(is)
 		}
 		return nil
 	})
-	c.whole(2)
-	require.Equal(t, "damaged value", n.dial().value(1))
+	c.AwaitWhole(2)
+	require.Equal(t, "damaged value", n.Dial().Value(1))
 }
 
 // A node with a wrong secret cannot connect to the others.
 func TestClusterSecret(t *testing.T) {
 	t.Parallel()
 	secret := "one"
-	c := startCluster(t, 3, func(o *MemberOptions) {
-		o.SecretFile = writeFile(t, filepath.Join(t.TempDir(), "secret"), secret)
+	c := servertest.StartCluster(t, 3, func(o *server.MemberOptions) {
+		o.SecretFile = servertest.WriteFile(t, filepath.Join(t.TempDir(), "secret"), secret)
 	})
-	led := c.leader()
-	led.dial().append("a")
-	c.whole(1)
-	n := c.followers(led)[0]
-	n.stop()
+	led := c.Leader()
+	led.Dial().Append("a")
+	c.AwaitWhole(1)
+	n := c.Followers(led)[0]
+	n.Shutdown()
 	secret = "another"
-	n.start()
-	c.eventually("a warning", func() error {
+	n.Start()
+	c.Eventually("a warning", func() error {
 		if w := strings.Join(n.Status().Warnings, "\n"); !strings.Contains(w, "no connection to") || !strings.Contains(w, "secret") {
 			return errors.New(w)
 		}
 		return nil
 	})
-	n.stop()
+	n.Shutdown()
 	secret = "one"
-	n.start()
-	c.whole(1)
+	n.Start()
+	c.AwaitWhole(1)
 }
 
 // In a new cluster, it does not matter which copies of the secret have a byte order mark.
 func TestClusterSecretWithMark(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 3, func(o *MemberOptions) {
+	c := servertest.StartCluster(t, 3, func(o *server.MemberOptions) {
 		saved := spelling.Saved("secret\n")[[]string{1: "clean", 2: "mark", 3: "utf-16le"}[o.Self]]
-		o.SecretFile = writeFile(t, filepath.Join(t.TempDir(), "secret"), string(saved))
+		o.SecretFile = servertest.WriteFile(t, filepath.Join(t.TempDir(), "secret"), string(saved))
 	})
-	c.leader().dial().append("a")
-	c.whole(1)
-	for _, n := range c.nodes {
-		n.stop()
+	c.Leader().Dial().Append("a")
+	c.AwaitWhole(1)
+	for _, n := range c.Nodes {
+		n.Shutdown()
 	}
-	for _, n := range c.nodes {
-		n.start()
+	for _, n := range c.Nodes {
+		n.Start()
 	}
-	c.leader().dial().append("b")
-	c.whole(2)
+	c.Leader().Dial().Append("b")
+	c.AwaitWhole(2)
 }
 
 // If appends are not synced, a node whose machine was restarted keeps its incarnation if it was stopped in order.
 func TestClusterUnsynced(t *testing.T) {
 	t.Parallel()
 	boots := map[int]string{1: "a", 2: "a", 3: "a"}
-	c := startCluster(t, 3, func(o *MemberOptions) {
-		o.Storage.Sync, o.test.bootID = storage.SyncInterval(10*time.Millisecond), boots[int(o.Self)]
+	c := servertest.StartCluster(t, 3, func(o *server.MemberOptions) {
+		o.Storage.Sync = storage.SyncInterval(10 * time.Millisecond)
+		o.SetBootID(boots[int(o.Self)])
 	})
-	led := c.leader()
-	p := led.dial()
-	require.Zero(t, p.batch(encoded(batch.CodecNone, "a")).Copies, "no copy is known to be on disk")
-	c.whole(1)
+	led := c.Leader()
+	p := led.Dial()
+	require.Zero(t, p.Batch(servertest.Encoded(batch.CodecNone, "a")).Copies, "no copy is known to be on disk")
+	c.AwaitWhole(1)
 	st := led.Status()
 	require.Contains(t, st.SyncMeaning, "in the memory of a majority of the nodes")
 	require.Contains(t, strings.Join(st.Warnings, "\n"), "--sync is interval=10ms")
-	n := c.followers(led)[0]
+	n := c.Followers(led)[0]
 	was := n.Status().Cluster.Incarnation
-	n.stop()
-	boots[int(n.id)] = "b"
-	n.start()
-	c.whole(1)
+	n.Shutdown()
+	boots[int(n.ID)] = "b"
+	n.Start()
+	c.AwaitWhole(1)
 	require.Equal(t, was, n.Status().Cluster.Incarnation, "the node was stopped in order")
 }
 
 // The server compresses single records.
 func TestClusterCompression(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 1, func(o *MemberOptions) { o.Storage.Compression = batch.CodecZstd })
-	n := c.leader()
-	p := n.dial()
+	c := servertest.StartCluster(t, 1, func(o *server.MemberOptions) { o.Storage.Compression = batch.CodecZstd })
+	n := c.Leader()
+	p := n.Dial()
 	value := strings.Repeat("a", 100_000)
-	require.Zero(t, p.append(value))
-	require.Equal(t, value, n.dial().value(0))
-	require.Less(t, len(p.fetch(fetchOne{MaxBytes: 1 << 20}).Data), 10_000)
+	require.Zero(t, p.Append(value))
+	require.Equal(t, value, n.Dial().Value(0))
+	require.Less(t, len(p.Fetch(servertest.FetchOne{MaxBytes: 1 << 20}).Data), 10_000)
 }
 
 // A leader that stops does not wait for an append longer than its context allows.
 func TestClusterStopDoesNotWait(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 3, func(o *MemberOptions) {
+	c := servertest.StartCluster(t, 3, func(o *server.MemberOptions) {
 		o.Conf.Quorum, o.Conf.Timeout, o.Conf.Heartbeat = 3, time.Hour, time.Minute
 	})
-	led := c.leader()
-	p := led.dial()
-	p.append("a")
-	c.whole(1)
-	c.followers(led)[0].stop()
+	led := c.Leader()
+	p := led.Dial()
+	p.Append("a")
+	c.AwaitWhole(1)
+	c.Followers(led)[0].Shutdown()
 	b, err := wire.AppendRequest{Value: []byte("b")}.AppendTo(nil)
 	require.NoError(t, err)
-	_, err = p.c.Write(b)
+	_, err = p.Conn.Write(b)
 	require.NoError(t, err)
-	c.eventually("an append in flight", func() error {
+	c.Eventually("an append in flight", func() error {
 		if st := led.Status(); st.EndOffset != 2 {
 			return fmt.Errorf("the log ends at %d", st.EndOffset)
 		}
@@ -281,43 +284,43 @@ func TestClusterStopDoesNotWait(t *testing.T) {
 // Nodes can connect even if clients use all connections.
 func TestNodesConnectDespiteMaxConnections(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 3, func(o *MemberOptions) { o.Server.MaxConnections = 2 })
-	led := c.leader()
-	a, b := led.dial(), led.dial()
-	require.EqualValues(t, 0, a.append("a"))
-	require.EqualValues(t, 1, b.append("b"))
-	over := led.dial()
-	over.send(wire.ReadRequest{})
-	require.Contains(t, over.refused(wire.CodeOverloaded), "2 connections")
-	silent := led.dial()
-	require.Contains(t, silent.refused(wire.CodeOverloaded), "2 connections")
-	c.whole(2)
-	c.eventually("two connections", func() error {
+	c := servertest.StartCluster(t, 3, func(o *server.MemberOptions) { o.Server.MaxConnections = 2 })
+	led := c.Leader()
+	a, b := led.Dial(), led.Dial()
+	require.EqualValues(t, 0, a.Append("a"))
+	require.EqualValues(t, 1, b.Append("b"))
+	over := led.Dial()
+	over.Send(wire.ReadRequest{})
+	require.Contains(t, over.Refused(wire.CodeOverloaded), "2 connections")
+	silent := led.Dial()
+	require.Contains(t, silent.Refused(wire.CodeOverloaded), "2 connections")
+	c.AwaitWhole(2)
+	c.Eventually("two connections", func() error {
 		if n := led.Status().Connections; n != 2 {
 			return fmt.Errorf("there are %d", n)
 		}
 		return nil
 	})
-	n := c.followers(led)[0]
-	n.stop()
-	n.start()
-	c.whole(2)
+	n := c.Followers(led)[0]
+	n.Shutdown()
+	n.Start()
+	c.AwaitWhole(2)
 }
 
 // A peer hello is refused unless it is the first frame.
 func TestPeerHelloMustBeFirst(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 1)
-	n := c.leader()
-	p := n.dial()
-	p.append("a")
+	c := servertest.StartCluster(t, 1)
+	n := c.Leader()
+	p := n.Dial()
+	p.Append("a")
 	hello := wire.PeerHello{Version: wire.PeerVersion, From: 2, To: 1, Nonce: make([]byte, wire.MinNonce)}
-	p.send(hello)
-	require.Contains(t, p.refused(wire.CodeInvalidMessage), "must be the first frame")
-	require.EqualValues(t, 1, p.append("b"))
-	p = n.dial()
-	p.send(hello)
-	require.Equal(t, wire.TypePeerChallenge, p.frame().Type)
+	p.Send(hello)
+	require.Contains(t, p.Refused(wire.CodeInvalidMessage), "must be the first frame")
+	require.EqualValues(t, 1, p.Append("b"))
+	p = n.Dial()
+	p.Send(hello)
+	require.Equal(t, wire.TypePeerChallenge, p.Frame().Type)
 }
 
 // Invalid options and data directories are rejected, and the listener is closed.
@@ -325,23 +328,23 @@ func TestStartMemberFails(t *testing.T) {
 	t.Parallel()
 	parsed, err := conf.Parse("cluster.conf", []byte("node 1 127.0.0.1 1 leader"))
 	require.NoError(t, err)
-	listen := func() Listener {
+	listen := func() server.Listener {
 		l, err := net.Listen("tcp", "127.0.0.1:0")
 		require.NoError(t, err)
-		return l.(Listener)
+		return l.(server.Listener)
 	}
 	l := listen()
-	_, err = StartMember(MemberOptions{Dir: t.TempDir(), Conf: parsed, Self: 2, Listener: l})
+	_, err = server.StartMember(server.MemberOptions{Dir: t.TempDir(), Conf: parsed, Self: 2, Listener: l})
 	require.ErrorContains(t, err, "node 2 is not in cluster.conf")
 	_, err = l.Accept()
 	require.ErrorIs(t, err, net.ErrClosed)
-	_, err = StartMember(MemberOptions{
+	_, err = server.StartMember(server.MemberOptions{
 		Dir: t.TempDir(), Conf: parsed, Self: 1, Listener: listen(), Storage: storage.Options{SegmentBytes: 1},
 	})
 	require.ErrorContains(t, err, "segment size")
 	file := filepath.Join(t.TempDir(), "file")
 	require.NoError(t, os.WriteFile(file, nil, 0o600))
-	_, err = StartMember(MemberOptions{Dir: file, Conf: parsed, Self: 1, Listener: listen()})
+	_, err = server.StartMember(server.MemberOptions{Dir: file, Conf: parsed, Self: 1, Listener: listen()})
 	require.Error(t, err)
 }
 
@@ -349,25 +352,25 @@ func TestStartMemberFails(t *testing.T) {
 // records.
 func TestAllLogsDamaged(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 3)
-	led := c.leader()
-	p := led.dial()
+	c := servertest.StartCluster(t, 3)
+	led := c.Leader()
+	p := led.Dial()
 	for range 100 {
-		p.append(strings.Repeat("a", 100))
+		p.Append(strings.Repeat("a", 100))
 	}
-	c.whole(100)
+	c.AwaitWhole(100)
 	id := led.Status().Cluster.ID
-	for _, n := range c.nodes {
-		n.stop()
-		damageHeader(t, n.dir)
+	for _, n := range c.Nodes {
+		n.Shutdown()
+		damageHeader(t, n.Dir)
 	}
-	for _, n := range c.nodes {
-		n.start()
+	for _, n := range c.Nodes {
+		n.Start()
 	}
-	c.eventually("all joining", func() error {
-		for _, n := range c.nodes {
+	c.Eventually("all joining", func() error {
+		for _, n := range c.Nodes {
 			if st := n.Status(); st.Role != "joining" || st.Cluster.ID != id || len(st.Warnings) < 2 {
-				return fmt.Errorf("node %d is %s in %s: %q", n.id, st.Role, st.Cluster.ID, st.Warnings)
+				return fmt.Errorf("node %d is %s in %s: %q", n.ID, st.Role, st.Cluster.ID, st.Warnings)
 			}
 		}
 		return nil

@@ -1,12 +1,14 @@
-package server
+package server_test
 
 import (
 	"context"
 	"fmt"
 	"io"
+	"net"
 	"net/http"
 	"os"
 	"path/filepath"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -17,18 +19,20 @@ import (
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication"
+	"github.com/zue-log/zue/server"
 	"github.com/zue-log/zue/server/internal/oidc"
+	"github.com/zue-log/zue/server/internal/servertest"
 	"github.com/zue-log/zue/storage/bucket"
 	"github.com/zue-log/zue/tests/harness"
 )
 
 // startAndStop starts a single server, and stops it again. If it is exposed, it claims to listen beyond loopback.
 func startAndStop(t *testing.T, dir string, exposed bool) error {
-	o := MemberOptions{Dir: dir, Listener: harness.Listen(t).(Listener)}
+	o := server.MemberOptions{Dir: dir, Listener: harness.Listen(t).(server.Listener)}
 	if exposed {
 		o.Listener = exposedListener{o.Listener}
 	}
-	m, err := StartMember(o)
+	m, err := server.StartMember(o)
 	if err != nil {
 		return err
 	}
@@ -47,9 +51,9 @@ func TestExposedServerCreatesNoParents(t *testing.T) {
 func TestLostSingleSignOnFlags(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	writeFile(t, filepath.Join(dir, oidc.KeysFile), "{}")
+	servertest.WriteFile(t, filepath.Join(dir, oidc.KeysFile), "{}")
 	require.ErrorContains(t, startAndStop(t, dir, false), "--oidc-issuer")
-	writeFile(t, filepath.Join(dir, AuthRequiredFile), "")
+	servertest.WriteFile(t, filepath.Join(dir, server.AuthRequiredFile), "")
 	require.NoError(t, startAndStop(t, dir, false), "with users, the server stays closed")
 }
 
@@ -58,8 +62,9 @@ func TestLostBucketKeep(t *testing.T) {
 	t.Parallel()
 	dir, b := t.TempDir(), bucket.Dir{Path: t.TempDir()}
 	start := func(keep time.Duration) error {
-		m, err := StartMember(MemberOptions{
-			Dir: dir, Listener: harness.Listen(t).(Listener), Backup: replication.Backup{Bucket: b, BackupRetention: keep},
+		m, err := server.StartMember(server.MemberOptions{
+			Dir: dir, Listener: harness.Listen(t).(server.Listener),
+			Backup: replication.Backup{Bucket: b, BackupRetention: keep},
 		})
 		if err != nil {
 			return err
@@ -87,23 +92,23 @@ func (b *flakyBucket) List(ctx context.Context, dir, after string) ([]bucket.Obj
 }
 
 // rolledBack returns a stopped single server whose disk is missing the effects of after.
-func rolledBack(t *testing.T, b bucket.Bucket, before, after func(admin *client.Client)) *testNode {
-	n := startCluster(t, 1, func(o *MemberOptions) {
+func rolledBack(t *testing.T, b bucket.Bucket, before, after func(admin *client.Client)) *servertest.Node {
+	n := servertest.StartCluster(t, 1, func(o *server.MemberOptions) {
 		o.Backup = replication.Backup{Bucket: b, Interval: 100 * time.Millisecond}
-	}).nodes[0]
+	}).Nodes[0]
 	run := func(step func(*client.Client)) {
-		step(connect(t, n.addr, withKey(t, n.dir, nil)))
-		n.awaitBucket("the backup", func(b *api.BucketStatus) bool {
+		step(servertest.Connect(t, n.Address, servertest.WithKey(t, n.Dir, nil)))
+		n.AwaitBucket("the backup", func(b *api.BucketStatus) bool {
 			return !b.NewestBaseBackup.IsZero() && b.LagSeconds == 0
 		})
-		n.stop()
+		n.Shutdown()
 	}
 	run(before)
 	snapshot := t.TempDir()
-	require.NoError(t, os.CopyFS(snapshot, os.DirFS(n.dir)))
-	n.start()
+	require.NoError(t, os.CopyFS(snapshot, os.DirFS(n.Dir)))
+	n.Start()
 	run(after)
-	n.dir = snapshot
+	n.Dir = snapshot
 	return n
 }
 
@@ -111,14 +116,15 @@ func TestRolledBackServerServesOnlyItsKey(t *testing.T) {
 	t.Parallel()
 	ctx, old := t.Context(), bucket.Dir{Path: t.TempDir()}
 	n := rolledBack(t, old, func(admin *client.Client) {
-		require.NoError(t, admin.AddUser(ctx, "root", passwordOf("root")))
-		require.NoError(t, admin.AddUser(ctx, "eve", passwordOf("eve")))
+		require.NoError(t, admin.AddUser(ctx, "root", servertest.PasswordOf("root")))
+		require.NoError(t, admin.AddUser(ctx, "eve", servertest.PasswordOf("eve")))
 		require.NoError(t, admin.Grant(ctx, "User:eve", api.ACL{Permission: api.PermissionWrite, Pattern: "*"}))
 	}, func(admin *client.Client) {
 		require.NoError(t, admin.DeleteUser(ctx, "eve"))
 	})
 	appendAsEve := func() error {
-		c, err := client.Dial(ctx, []string{n.addr}, client.Options{User: "eve", Password: passwordOf("eve"), NoRetry: true})
+		c, err := client.Dial(ctx, []string{n.Address},
+			client.Options{User: "eve", Password: servertest.PasswordOf("eve"), NoRetry: true})
 		if err != nil {
 			return err
 		}
@@ -130,16 +136,16 @@ func TestRolledBackServerServesOnlyItsKey(t *testing.T) {
 	// The first start finds out. Neither a restart without the bucket nor a new prefix makes the server forget.
 	for _, backup := range []replication.Backup{{Bucket: old}, {}, moved} {
 		if n.Member != nil {
-			n.stop()
+			n.Shutdown()
 		}
-		n.tune = func(o *MemberOptions) { o.Backup = backup }
-		n.start()
+		n.Tune = func(o *server.MemberOptions) { o.Backup = backup }
+		n.Start()
 		require.ErrorContains(t, appendAsEve(), "rolled back")
 		require.ErrorContains(t, n.Ready(), "rolled back")
 		require.NoError(t, n.Alive())
 		require.Contains(t, fmt.Sprint(n.Status().Warnings), "rolled back")
 	}
-	require.NoError(t, connect(t, n.addr, withKey(t, n.dir, nil)).ClaimBucket(ctx, false))
+	require.NoError(t, servertest.Connect(t, n.Address, servertest.WithKey(t, n.Dir, nil)).ClaimBucket(ctx, false))
 	require.NoError(t, appendAsEve())
 	require.NoError(t, n.Ready())
 }
@@ -153,22 +159,44 @@ func TestRollbackIsFoundAfterAnOutage(t *testing.T) {
 	}
 	n := rolledBack(t, b, appendOne, appendOne)
 	b.down.Store(true)
-	n.start()
-	p := n.dial()
-	p.append("the server cannot know yet")
+	n.Start()
+	p := n.Dial()
+	p.Append("the server cannot know yet")
 
 	b.down.Store(false)
-	n.awaitBucket("the conflict", func(b *api.BucketStatus) bool { return b.Refused })
-	p.send(wire.ReadRequest{})
-	p.refused(wire.CodeOverloaded)
-	code, text := fetch(t, "http://"+n.addr+"/v1/topics/default/records")
+	n.AwaitBucket("the conflict", func(b *api.BucketStatus) bool { return b.Refused })
+	p.Send(wire.ReadRequest{})
+	p.Refused(wire.CodeOverloaded)
+	code, text := servertest.Get(t, "http://"+n.Address+"/v1/topics/default/records")
 	require.Equal(t, http.StatusServiceUnavailable, code)
 	require.Contains(t, text, "rolled back")
 }
 
 func TestBucketOnTheLogsDisk(t *testing.T) {
 	t.Parallel()
-	n := startCluster(t, 1, tierTo(t.TempDir())).nodes[0]
-	_, page := fetch(t, "http://"+n.addr+"/v1/cluster")
+	n := servertest.StartCluster(t, 1, tierTo(t.TempDir())).Nodes[0]
+	_, page := servertest.Get(t, "http://"+n.Address+"/v1/cluster")
 	require.Contains(t, page, "is no backup")
+}
+
+// exposedListener claims to listen on all addresses.
+type exposedListener struct{ server.Listener }
+
+func (exposedListener) Addr() net.Addr { return &net.TCPAddr{IP: net.IPv4zero} }
+
+func TestUnprotectedWarning(t *testing.T) {
+	t.Parallel()
+	n := servertest.StartCluster(t, 1, func(o *server.MemberOptions) {
+		o.Listener = exposedListener{o.Listener}
+	}).Nodes[0]
+	const warning = "anyone who can connect can read and write"
+	require.Eventually(t, func() bool {
+		return strings.Contains(n.Log.String(), warning)
+	}, servertest.Patience, time.Millisecond)
+	require.Contains(t, n.Status().Warnings, server.UnprotectedWarning)
+	_, page := servertest.Get(t, "http://"+n.Address+"/v1/cluster")
+	require.Contains(t, page, warning)
+	require.NoError(t,
+		servertest.Connect(t, n.Address, servertest.WithKey(t, n.Dir, nil)).AddUser(t.Context(), "root", "password"))
+	require.NotContains(t, n.Status().Warnings, server.UnprotectedWarning)
 }

@@ -1,8 +1,7 @@
-package server
+package direct_test
 
 import (
 	"context"
-	"encoding/binary"
 	"fmt"
 	"io"
 	"io/fs"
@@ -21,8 +20,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/zue-log/zue/replication/core"
-	"github.com/zue-log/zue/replication/gather"
+	"github.com/zue-log/zue/server"
 	"github.com/zue-log/zue/server/internal/broker"
+	"github.com/zue-log/zue/server/internal/servertest"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 	"github.com/zue-log/zue/storage/bucket"
@@ -81,44 +81,25 @@ func (s *faultyStore) forbid(verbs ...string) {
 }
 
 // startWithStores starts a cluster with a direct topic, and returns each node's view of the bucket.
-func startWithStores(t *testing.T, tune ...func(*MemberOptions)) (*directCluster, func(*testNode) *faultyStore) {
+func startWithStores(
+	t *testing.T, tune ...func(*server.MemberOptions),
+) (*directCluster, func(*servertest.Node) *faultyStore) {
 	var stores sync.Map
-	c := startDirect(t, append(tune, func(o *MemberOptions) {
+	c := startDirect(t, append(tune, func(o *server.MemberOptions) {
 		store, _ := stores.LoadOrStore(o.Self, &faultyStore{Bucket: o.Backup.Bucket})
 		o.Backup.Bucket = store.(*faultyStore)
 	})...)
-	return c, func(n *testNode) *faultyStore { return n.opts.Backup.Bucket.(*faultyStore) }
+	return c, func(n *servertest.Node) *faultyStore { return n.Instance().Options.Backup.Bucket.(*faultyStore) }
 }
 
 // awaitProduced repeats a write to partition 0 of "orders" until it succeeds.
-func (c *directCluster) awaitProduced(t *testing.T, n *testNode, value string) {
+func (c *directCluster) awaitProduced(t *testing.T, n *servertest.Node, value string) {
 	t.Helper()
-	c.eventually("a write", func() error {
-		_, err := produceOn(t, dial(t, n.addr), produceRequest("orders", batchOf(value)))
+	c.Eventually("a write", func() error {
+		_, err := servertest.ProduceOn(t, servertest.Dial(t, n.Address),
+			servertest.ProduceRequest("orders", batchOf(value)))
 		return err
 	})
-}
-
-// readProduced reads the response to a Produce request of version 8, and returns the result of its first partition.
-func readProduced(t *testing.T, conn net.Conn) (offset int64, err error) {
-	t.Helper()
-	require.NoError(t, conn.SetReadDeadline(time.Now().Add(patience)))
-	var size uint32
-	if err := binary.Read(conn, binary.BigEndian, &size); err != nil {
-		return 0, err
-	}
-	frame := make([]byte, size)
-	_, err = io.ReadFull(conn, frame)
-	require.NoError(t, err)
-	response := kmsg.ProduceResponse{Version: 8}
-	require.NoError(t, response.ReadFrom(frame[4:]))
-	p := response.Topics[0].Partitions[0]
-	return p.BaseOffset, kerr.ErrorForCode(p.ErrorCode)
-}
-
-func sendProduce(t *testing.T, conn net.Conn, topic string, body []byte) {
-	t.Helper()
-	sendKafka(t, conn, withVersion(produceRequest(topic, body), 8))
 }
 
 // The store restarts without its volume just before an upload, and gets it back after some requests.
@@ -138,37 +119,40 @@ func TestStoreWithoutItsVolumeAcknowledgesNothing(t *testing.T) {
 			}
 			return store.Bucket, nil
 		}))
-		_, err := produceOn(t, dial(t, c.follower.addr), produceRequest("orders", batchOf("lost")))
+		_, err := servertest.ProduceOn(t, servertest.Dial(t, c.follower.Address),
+			servertest.ProduceRequest("orders", batchOf("lost")))
 		require.ErrorIs(t, err, kerr.NotEnoughReplicas, "the volume was away for %d requests", requests)
 		store.intercept.Store(nil)
 		want = append(want, "after")
 		c.awaitProduced(t, c.follower, "after")
-		c.eventually("the probe", func() error { return errorUnless(len(setOf(homes(t, c.led, "shop"))) == 3) })
+		c.Eventually("the probe", func() error {
+			return servertest.ErrorUnless(len(setOf(homes(t, c.led, "shop"))) == 3)
+		})
 	}
-	require.Equal(t, want, c.led.values("orders"))
+	require.Equal(t, want, c.led.Values("orders"))
 }
 
 func setOf(ids []int32) []int32 { return slices.Compact(slices.Sorted(slices.Values(ids))) }
 
 // toTopics returns a request with a small batch for each of n topics, which it creates.
 func (c *directCluster) toTopics(t *testing.T, n int) *kmsg.ProduceRequest {
-	r, names := produceRequest("orders", batchOf("v")), make([]string, n)
+	r, names := servertest.ProduceRequest("orders", batchOf("v")), make([]string, n)
 	for i := range names {
 		names[i] = "topic" + strconv.Itoa(i)
-		r.Topics = append(r.Topics, produceRequest(names[i], batchOf("v")).Topics...)
+		r.Topics = append(r.Topics, servertest.ProduceRequest(names[i], batchOf("v")).Topics...)
 	}
-	require.NoError(t, c.led.adminClient().CreateTopicsWith(t.Context(), 1, direct, names...))
-	return withVersion(r, 8)
+	require.NoError(t, c.led.AdminClient().CreateTopicsWith(t.Context(), 1, servertest.DirectSettings, names...))
+	return servertest.WithVersion(r, 8)
 }
 
 // Each upload needs a file descriptor, and each batch much more memory than its few bytes.
 func TestManyTopicsWaitForHangingBucket(t *testing.T) {
 	t.Parallel()
-	c := startDirect(t, func(o *MemberOptions) {
-		o.test.tune = func(b *broker.Options) { b.Limits.Timeouts.Direct = time.Hour }
+	c := startDirect(t, func(o *server.MemberOptions) {
+		servertest.TuneBroker(o, func(b *broker.Options) { b.Limits.Timeouts.Direct = time.Hour })
 	})
 	const topics = 300
-	request, conn := c.toTopics(t, topics), dial(t, c.led.addr)
+	request, conn := c.toTopics(t, topics), servertest.Dial(t, c.led.Address)
 	var inFlight, mostInFlight atomic.Int64
 	released := make(chan struct{})
 	release := sync.OnceFunc(func() { close(released) })
@@ -179,99 +163,81 @@ func TestManyTopicsWaitForHangingBucket(t *testing.T) {
 		inFlight.Add(-1)
 		return nil
 	}))
-	sendKafka(t, conn, request)
+	servertest.SendKafka(t, conn, request)
 	harness.AwaitCount(t, "uploads", 1, c.bucket.puts.Load)
-	_, err := produceOn(t, dial(t, c.led.addr), produceRequest("default", batchOf("ordinary")))
+	_, err := servertest.ProduceOn(t, servertest.Dial(t, c.led.Address),
+		servertest.ProduceRequest("default", batchOf("ordinary")))
 	require.NoError(t, err)
-	limits := c.led.current.broker.Limits
+	limits := c.led.Instance().Broker.Limits
 	require.Greater(t, limits.Direct.Taken(), int64(topics*512))
 
 	// The responses to ordinary batches wait behind it, so they count too.
 	taken := limits.Direct.Taken()
-	sendKafka(t, conn, withVersion(produceRequest("unknown", slices.Repeat([][]byte{batchOf("v")}, 1000)...), 8))
-	c.eventually("the charge", func() error { return errorUnless(limits.Direct.Taken() > taken+1000*512) })
+	servertest.SendKafka(t, conn,
+		servertest.WithVersion(servertest.ProduceRequest("unknown", slices.Repeat([][]byte{batchOf("v")}, 1000)...), 8))
+	c.Eventually("the charge", func() error { return servertest.ErrorUnless(limits.Direct.Taken() > taken+1000*512) })
 
 	release()
-	_, err = readProduced(t, conn)
+	_, err = servertest.ReadProduced(t, conn)
 	require.NoError(t, err)
 	require.Less(t, mostInFlight.Load(), int64(topics))
-	c.eventually("free memory", func() error { return errorUnless(limits.Direct.Taken() == 0) })
-}
-
-// watchedNode lets a test see and refuse the appends of a broker.
-type watchedNode struct {
-	broker.Node
-	before func(*core.Append) error
-}
-
-// AppendShared implements [broker.Node].
-func (n watchedNode) AppendShared(a *core.Append, next gather.Next, done func(*core.Append)) {
-	if a.Err = n.before(a); a.Err != nil {
-		done(a)
-		return
-	}
-	n.Node.AppendShared(a, next, done)
-}
-
-func watchAppends(before func(*core.Append) error) func(*MemberOptions) {
-	return func(o *MemberOptions) {
-		o.test.tune = func(b *broker.Options) { b.Node = watchedNode{b.Node, before} }
-	}
+	c.Eventually("free memory", func() error { return servertest.ErrorUnless(limits.Direct.Taken() == 0) })
 }
 
 // librdkafka sends a request every few milliseconds, and cannot wait for a commit for each.
 func TestDirectRequestsShareCommits(t *testing.T) {
 	t.Parallel()
 	var appends atomic.Int64
-	c := startDirect(t, watchAppends(func(*core.Append) error { appends.Add(1); return nil }))
+	c := startDirect(t, servertest.WatchAppends(func(*core.Append) error { appends.Add(1); return nil }))
 	const requests = 600
-	conn := dial(t, c.follower.addr)
+	conn := servertest.Dial(t, c.follower.Address)
 	var want []string
 	for i := range requests {
 		want = append(want, strconv.Itoa(i))
-		sendProduce(t, conn, "orders", batchOf(want[i]))
+		servertest.SendProduce(t, conn, "orders", batchOf(want[i]))
 	}
 	for i := range int64(requests) {
-		offset, err := readProduced(t, conn)
+		offset, err := servertest.ReadProduced(t, conn)
 		require.NoError(t, err)
 		require.Equal(t, i, offset)
 	}
 	require.LessOrEqual(t, appends.Load(), 2*c.bucket.puts.Load(), "a bundle needs one commit, or two if it arrives late")
-	require.Equal(t, want[:10], c.led.values("orders")[:10])
+	require.Equal(t, want[:10], c.led.Values("orders")[:10])
 
-	twice := produceRequest("orders", batchOf("a"), batchOf("b"))
+	twice := servertest.ProduceRequest("orders", batchOf("a"), batchOf("b"))
 	twice.Topics[0].Partitions[1].Partition = 0
-	second := askKafka[*kmsg.ProduceResponse](t, conn, twice).Topics[0].Partitions[1]
+	second := servertest.AskKafka[*kmsg.ProduceResponse](t, conn, twice).Topics[0].Partitions[1]
 	require.Equal(t, kerr.InvalidRequest.Code, second.ErrorCode, "one request still has one batch for each partition")
 }
 
 func TestRefusedStubFailsThoseBehindIt(t *testing.T) {
 	t.Parallel()
 	var refuses atomic.Bool
-	c := startDirect(t, watchAppends(func(*core.Append) error {
+	c := startDirect(t, servertest.WatchAppends(func(*core.Append) error {
 		if refuses.Swap(false) {
 			return core.ErrInsufficientISR
 		}
 		return nil
 	}))
-	id := askKafka[*kmsg.InitProducerIDResponse](t, dial(t, c.led.addr), kmsg.NewPtrInitProducerIDRequest()).ProducerID
+	id := servertest.AskKafka[*kmsg.InitProducerIDResponse](t, servertest.Dial(t, c.led.Address),
+		kmsg.NewPtrInitProducerIDRequest()).ProducerID
 	send := func() net.Conn {
-		conn := dial(t, c.follower.addr)
+		conn := servertest.Dial(t, c.follower.Address)
 		for sequence := range int32(batch.MaxInFlight) {
-			sendProduce(t, conn, "orders", producedBy(t, id, sequence))
+			servertest.SendProduce(t, conn, "orders", servertest.ProducedBy(t, id, sequence))
 		}
 		return conn
 	}
 	refuses.Store(true)
 	conn := send()
 	for range batch.MaxInFlight {
-		_, err := readProduced(t, conn)
+		_, err := servertest.ReadProduced(t, conn)
 		require.True(t, kerr.IsRetriable(err) || err == io.EOF, "%v", err)
 	}
-	require.Empty(t, c.led.values("orders"))
+	require.Empty(t, c.led.Values("orders"))
 	conn = send()
 	for i := range int64(batch.MaxInFlight) {
-		offset, err := readProduced(t, conn)
+		offset, err := servertest.ReadProduced(t, conn)
 		require.NoError(t, err)
 		require.Equal(t, i, offset)
 	}
@@ -282,20 +248,21 @@ func TestProducerWithSmallBatchesIsNamed(t *testing.T) {
 	t.Parallel()
 	c := startDirect(t)
 	// Each batch has waited longer in the producer than the one before.
-	fallBehind := func(n *testNode, valueBytes int) net.Conn {
-		conn, records := dial(t, n.addr), []storage.Record{{Value: make([]byte, valueBytes)}}
+	fallBehind := func(n *servertest.Node, valueBytes int) net.Conn {
+		conn, records := servertest.Dial(t, n.Address), []storage.Record{{Value: make([]byte, valueBytes)}}
 		for round := range 6 {
 			release := c.bucket.holdPuts(t)
 			for i := range batch.MaxInFlight {
 				createdAt := time.Now().Add(-time.Duration(round*batch.MaxInFlight+i) * time.Minute)
-				sendProduce(t, conn, "orders", batch.Append(nil, records, createdAt.UnixMilli()))
+				servertest.SendProduce(t, conn, "orders", batch.Append(nil, records, createdAt.UnixMilli()))
 			}
-			c.eventually("a full window", func() error {
-				return errorUnless(n.current.broker.Limits.Direct.Taken() > int64(batch.MaxInFlight*(valueBytes+1500)))
+			c.Eventually("a full window", func() error {
+				return servertest.ErrorUnless(
+					n.Instance().Broker.Limits.Direct.Taken() > int64(batch.MaxInFlight*(valueBytes+1500)))
 			})
 			release()
 			for range batch.MaxInFlight {
-				_, err := readProduced(t, conn)
+				_, err := servertest.ReadProduced(t, conn)
 				require.NoError(t, err)
 			}
 		}
@@ -321,17 +288,17 @@ func TestSlowUploadIsOvertaken(t *testing.T) {
 		return store.Bucket, ctx.Err()
 	}))
 	c.produce(t, c.follower, "value")
-	require.Equal(t, []string{"value"}, c.led.values("orders"))
+	require.Equal(t, []string{"value"}, c.led.Values("orders"))
 }
 
 // awaitHomes waits until the partitions of "orders" are on exactly these nodes.
-func (c *directCluster) awaitHomes(t *testing.T, nodes ...*testNode) {
+func (c *directCluster) awaitHomes(t *testing.T, nodes ...*servertest.Node) {
 	t.Helper()
 	var want []int32
 	for _, n := range nodes {
-		want = append(want, int32(n.id))
+		want = append(want, int32(n.ID))
 	}
-	c.eventually("the homes", func() error {
+	c.Eventually("the homes", func() error {
 		if got := setOf(homes(t, c.follower, "shop")); !slices.Equal(got, setOf(want)) {
 			return fmt.Errorf("the partitions are on the nodes %v, not %v", got, want)
 		}
@@ -343,19 +310,21 @@ func TestPartitionsLeaveNodeThatCannotWrite(t *testing.T) {
 	t.Parallel()
 	c, storeOf := startWithStores(t)
 	storeOf(c.follower).forbid("put")
-	_, err := produceOn(t, dial(t, c.follower.addr), produceRequest("orders", batchOf("refused")))
+	_, err := servertest.ProduceOn(t, servertest.Dial(t, c.follower.Address),
+		servertest.ProduceRequest("orders", batchOf("refused")))
 	require.ErrorIs(t, err, kerr.NotEnoughReplicas)
-	c.awaitHomes(t, c.followers(c.follower)...)
+	c.awaitHomes(t, c.Followers(c.follower)...)
 	require.Contains(t, strings.Join(c.follower.Status().Warnings, "\n"), "cannot upload the records of direct topics")
 
 	// A client that returns before it has the new metadata must not wait for the bucket again.
 	failures := c.follower.Status().Bucket.Tier.Direct.Failures
-	_, err = produceOn(t, dial(t, c.follower.addr), produceRequest("orders", batchOf("refused")))
+	_, err = servertest.ProduceOn(t, servertest.Dial(t, c.follower.Address),
+		servertest.ProduceRequest("orders", batchOf("refused")))
 	require.ErrorIs(t, err, kerr.NotEnoughReplicas)
 	require.Equal(t, failures, c.follower.Status().Bucket.Tier.Direct.Failures)
 
 	storeOf(c.follower).forbid()
-	c.awaitHomes(t, c.nodes...)
+	c.awaitHomes(t, c.Nodes...)
 	require.NotContains(t, strings.Join(c.follower.Status().Warnings, "\n"), "cannot upload")
 }
 
@@ -367,9 +336,9 @@ func TestLeaderWithoutBucketHandsOver(t *testing.T) {
 			c, storeOf := startWithStores(t)
 			storeOf(c.led).forbid(verbs...)
 			c.awaitProduced(t, c.follower, "value")
-			c.eventually("another leader", func() error { return errorUnless(c.leader() != c.led) })
-			require.NotContains(t, homes(t, c.leader(), "shop"), int32(c.led.id), "clients ask right after an election")
-			c.awaitHomes(t, c.followers(c.led)...)
+			c.Eventually("another leader", func() error { return servertest.ErrorUnless(c.Leader() != c.led) })
+			require.NotContains(t, homes(t, c.Leader(), "shop"), int32(c.led.ID), "clients ask right after an election")
+			c.awaitHomes(t, c.Followers(c.led)...)
 			c.awaitProduced(t, c.follower, "next")
 		})
 	}
@@ -379,7 +348,7 @@ func TestLeaderWithoutBucketHandsOver(t *testing.T) {
 func TestLeaderStaysIfMostNodesHaveLostTheBucket(t *testing.T) {
 	t.Parallel()
 	c, storeOf := startWithStores(t)
-	last := slices.DeleteFunc(c.followers(c.led), func(n *testNode) bool { return n == c.follower })[0]
+	last := slices.DeleteFunc(c.Followers(c.led), func(n *servertest.Node) bool { return n == c.follower })[0]
 	var asked atomic.Int64
 	storeOf(last).intercept.Store(new(func(_ context.Context, verb, _ string) (bucket.Bucket, error) {
 		if verb != "put" {
@@ -398,23 +367,25 @@ func TestLeaderStaysIfMostNodesHaveLostTheBucket(t *testing.T) {
 		}
 		return nil, fs.ErrPermission
 	}))
-	_, err := produceOn(t, dial(t, c.led.addr), produceRequest("orders", batchOf("refused")))
+	_, err := servertest.ProduceOn(t, servertest.Dial(t, c.led.Address),
+		servertest.ProduceRequest("orders", batchOf("refused")))
 	require.Error(t, err)
 	harness.AwaitCount(t, "the leader's probes after it has asked the others", 2, probes.Load)
-	require.Equal(t, c.led, c.leader())
+	require.Equal(t, c.led, c.Leader())
 }
 
 // The batch after an aborted one must not take its place, because a cursor would then pass the records in between.
 func TestDirectReadKeepsOrderAfterAbortedBatch(t *testing.T) {
 	t.Parallel()
-	c := startDirect(t, func(o *MemberOptions) { o.CleanInterval = time.Hour })
-	producer := kafkaClient(t, c.led.addr, kgo.TransactionalID("t"), kgo.RecordPartitioner(kgo.ManualPartitioner()))
+	c := startDirect(t, func(o *server.MemberOptions) { o.CleanInterval = time.Hour })
+	producer := servertest.KafkaClient(t, c.led.Address, kgo.TransactionalID("t"),
+		kgo.RecordPartitioner(kgo.ManualPartitioner()))
 	for i, value := range []string{"aborted", "first", "second"} {
 		require.NoError(t, producer.BeginTransaction())
 		record := &kgo.Record{Topic: "orders", Partition: int32(i % 2), Value: []byte(value)}
 		require.NoError(t, producer.ProduceSync(t.Context(), record).FirstErr())
 		require.NoError(t, producer.EndTransaction(t.Context(), value != "aborted"))
 	}
-	page := newAPI(t, c.led.addr).page("/v1/topics/orders/records?order=oldest")
-	require.Equal(t, []string{"first", "second"}, page.values())
+	page := servertest.NewAPI(t, c.led.Address).Page("/v1/topics/orders/records?order=oldest")
+	require.Equal(t, []string{"first", "second"}, page.Values())
 }

@@ -1,6 +1,6 @@
 //go:build buckets
 
-package server
+package direct_test
 
 import (
 	"context"
@@ -19,7 +19,9 @@ import (
 
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/replication"
+	"github.com/zue-log/zue/server"
 	"github.com/zue-log/zue/server/internal/broker"
+	"github.com/zue-log/zue/server/internal/servertest"
 	"github.com/zue-log/zue/storage/bucket"
 	"github.com/zue-log/zue/tests/harness"
 )
@@ -54,7 +56,7 @@ type tieredTopic struct {
 
 // tieredServer serves a tieredTopic, and starts with an empty cache of 16 MiB.
 type tieredServer struct {
-	*Member
+	*server.Member
 	addr   string
 	bucket *meteredBucket
 	client *client.Client
@@ -62,12 +64,12 @@ type tieredServer struct {
 
 func (d tieredTopic) start(t *testing.T, delay time.Duration) tieredServer {
 	b := &meteredBucket{Dir: bucket.Dir{Path: d.bucketDir}, delay: delay}
-	o := MemberOptions{
+	o := server.MemberOptions{
 		Dir: d.dir, Listener: harness.Listen(t).(*net.TCPListener), Backup: replication.Backup{Bucket: b},
 	}
 	o.Server.MaxMemory = 128 << 20
 	o.Deadlines.Min = time.Second
-	m, err := StartMember(o)
+	m, err := server.StartMember(o)
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, m.Stop(context.Background())) })
 	c, err := client.Dial(t.Context(), []string{m.Addr().String()}, client.Options{})
@@ -81,7 +83,7 @@ func newTieredTopic(t *testing.T, partitions, rounds, valueBytes int) tieredTopi
 	d := tieredTopic{t.TempDir(), t.TempDir(), partitions * rounds}
 	s := d.start(t, 0)
 	require.NoError(t, s.client.CreateTopics(t.Context(), partitions, "t"))
-	k := kafkaClient(t, s.addr, kgo.RecordPartitioner(kgo.ManualPartitioner()),
+	k := servertest.KafkaClient(t, s.addr, kgo.RecordPartitioner(kgo.ManualPartitioner()),
 		kgo.ProducerBatchCompression(kgo.NoCompression()))
 	for range rounds {
 		var records []*kgo.Record
@@ -94,7 +96,7 @@ func newTieredTopic(t *testing.T, partitions, rounds, valueBytes int) tieredTopi
 		{Name: "remote.storage.enable", Value: new("true")}, {Name: "local.retention.ms", Value: new("0")}, {Name: "segment.ms", Value: new("1000")},
 	}, "t")
 	require.NoError(t, err)
-	system := s.instance().broker.System()
+	system := servertest.InstanceOf(s.Member).Broker.System()
 	for p := range int32(partitions) {
 		require.Eventually(t, func() bool {
 			start, _ := system.LocalLogStartOffset(broker.Named("t", p))
@@ -133,9 +135,9 @@ var tieredReads = map[string]func(t *testing.T, s tieredServer, records int){
 
 func readPages(order string) func(*testing.T, tieredServer, int) {
 	return func(t *testing.T, s tieredServer, records int) {
-		a := newAPI(t, s.addr)
+		a := servertest.NewAPI(t, s.addr)
 		for cursor := ""; records > 0; {
-			page := a.page("/v1/topics/t/records?limit=100&cut=1&order=" + order + cursor)
+			page := a.Page("/v1/topics/t/records?limit=100&cut=1&order=" + order + cursor)
 			records -= len(page.Records)
 			cursor = "&cursor=" + page.Cursor
 			require.EqualValues(t, records, page.Remaining)
@@ -145,7 +147,7 @@ func readPages(order string) func(*testing.T, tieredServer, int) {
 
 func readWithKafka(options ...kgo.Opt) func(*testing.T, tieredServer, int) {
 	return func(t *testing.T, s tieredServer, records int) {
-		k := kafkaClient(t, s.addr,
+		k := servertest.KafkaClient(t, s.addr,
 			append([]kgo.Opt{kgo.ConsumeTopics("t"), kgo.KeepRetryableFetchErrors()}, options...)...)
 		for records > 0 {
 			fetches := k.PollFetches(t.Context())
@@ -162,8 +164,9 @@ var tieredSearches = map[string]func(t *testing.T, s tieredServer){
 	"group reset": func(t *testing.T, s tieredServer) {
 		var offsets kadm.Offsets
 		offsets.AddOffset("t", 0, 0, -1)
-		require.NoError(t, kadm.NewClient(kafkaClient(t, s.addr)).CommitAllOffsets(t.Context(), "g", offsets))
-		newAPI(t, s.addr).want(http.StatusOK, "POST /v1/groups/g/reset",
+		require.NoError(t,
+			kadm.NewClient(servertest.KafkaClient(t, s.addr)).CommitAllOffsets(t.Context(), "g", offsets))
+		servertest.NewAPI(t, s.addr).Want(http.StatusOK, "POST /v1/groups/g/reset",
 			`{"to":"2001-01-01T00:00:00Z","topic":"t","dry_run":true}`)
 	},
 	"zue by time": func(t *testing.T, s tieredServer) {
@@ -171,13 +174,14 @@ var tieredSearches = map[string]func(t *testing.T, s tieredServer){
 		require.NoError(t, err)
 	},
 	"http since": func(t *testing.T, s tieredServer) {
-		require.Len(t, newAPI(t, s.addr).page("/v1/topics/t/records?limit=1&order=oldest&since=2001-01-01T00:00:00Z").Records, 1)
+		require.Len(t, servertest.NewAPI(t, s.addr).
+			Page("/v1/topics/t/records?limit=1&order=oldest&since=2001-01-01T00:00:00Z").Records, 1)
 	},
 }
 
 func listOffsetsAt(ms int64) func(*testing.T, tieredServer) {
 	return func(t *testing.T, s tieredServer) {
-		k := kafkaClient(t, s.addr, kgo.RequestRetries(0), kgo.RequestTimeoutOverhead(time.Minute))
+		k := servertest.KafkaClient(t, s.addr, kgo.RequestRetries(0), kgo.RequestTimeoutOverhead(time.Minute))
 		listed, err := kadm.NewClient(k).ListOffsetsAfterMilli(t.Context(), ms, "t")
 		require.NoError(t, err)
 		require.NoError(t, listed.Error())

@@ -1,4 +1,4 @@
-package server
+package groups_test
 
 import (
 	"fmt"
@@ -16,6 +16,7 @@ import (
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/limit"
+	"github.com/zue-log/zue/server/internal/servertest"
 	"github.com/zue-log/zue/storage"
 )
 
@@ -36,7 +37,8 @@ func newHeartbeater(group, id string, topics ...string) *heartbeater {
 // beat sends a heartbeat, and returns the number of the member's partitions.
 func (h *heartbeater) beat(t testing.TB, c net.Conn) int {
 	t.Helper()
-	return h.accept(t, askKafka[*kmsg.ConsumerGroupHeartbeatResponse](t, c, &h.ConsumerGroupHeartbeatRequest))
+	return h.accept(t,
+		servertest.AskKafka[*kmsg.ConsumerGroupHeartbeatResponse](t, c, &h.ConsumerGroupHeartbeatRequest))
 }
 
 func (h *heartbeater) accept(t testing.TB, a *kmsg.ConsumerGroupHeartbeatResponse) (partitions int) {
@@ -52,13 +54,16 @@ func (h *heartbeater) accept(t testing.TB, a *kmsg.ConsumerGroupHeartbeatRespons
 // While a user's assignments are busy, its heartbeats neither wait nor fail.
 func TestConsumerOfABusyUser(t *testing.T) {
 	t.Parallel()
-	addr, s, _ := start(t, storage.Options{}, func(o *broker.Options) { o.Limits.Timeouts.Frame = time.Hour })
-	c, old, next := dial(t, addr), newHeartbeater("old", "a", "default"), newHeartbeater("next", "b", "default")
+	addr, s, _ := servertest.Start(t, storage.Options{}, func(o *broker.Options) {
+		o.Limits.Timeouts.Frame = time.Hour
+	})
+	c, old, next := servertest.Dial(t, addr), newHeartbeater("old", "a", "default"), newHeartbeater("next",
+		"b", "default")
 	require.Equal(t, 1, old.beat(t, c))
-	createTopic(t, c, "t")
+	servertest.CreateTopic(t, c, "t")
 	var leaves []func()
 	for range limit.MaxScans {
-		leave, err := s.broker.Limits.Scans.Enter(t.Context(), "127.0.0.1/32")
+		leave, err := s.Broker.Limits.Scans.Enter(t.Context(), "127.0.0.1/32")
 		require.NoError(t, err)
 		leaves = append(leaves, leave)
 	}
@@ -72,14 +77,15 @@ func TestConsumerOfABusyUser(t *testing.T) {
 // A heartbeat that arrives after its client has given it up may be older than the client's partitions.
 func TestHeartbeatOfAClosedConnection(t *testing.T) {
 	t.Parallel()
-	addr, _, _ := start(t, storage.Options{})
-	c, a, b := dial(t, addr), newHeartbeater("g", "a", "t"), newHeartbeater("g", "b", "t")
-	createTopic(t, c, "t")
+	addr, _, _ := servertest.Start(t, storage.Options{})
+	c, a, b := servertest.Dial(t, addr), newHeartbeater("g", "a", "t"), newHeartbeater("g", "b", "t")
+	servertest.CreateTopic(t, c, "t")
 	require.Equal(t, []int{2, 2, 0, 1}, []int{a.beat(t, c), a.beat(t, c), b.beat(t, c), a.beat(t, c)})
 
-	late := dial(t, addr)
-	sendKafka(t, late, idleFetch(time.Minute)) // the server reads the heartbeat only when it has noticed the end
-	sendKafka(t, late, &a.ConsumerGroupHeartbeatRequest)
+	late := servertest.Dial(t, addr)
+	// the server reads the heartbeat only when it has noticed the end
+	servertest.SendKafka(t, late, servertest.IdleFetch(time.Minute))
+	servertest.SendKafka(t, late, &a.ConsumerGroupHeartbeatRequest)
 	require.NoError(t, late.CloseWrite())
 	responses, err := io.ReadAll(late)
 	require.NoError(t, err)
@@ -89,23 +95,24 @@ func TestHeartbeatOfAClosedConnection(t *testing.T) {
 
 func TestPermissionsOfConsumers(t *testing.T) {
 	t.Parallel()
-	ctx, c := t.Context(), startSecure(t, 1, false)
+	ctx, c := t.Context(), servertest.StartSecure(t, 1, false)
 	join := func(user string) int {
 		h := newHeartbeater(user, "a")
 		h.SubscribedTopicRegex = new("mine|theirs|" + wire.UsersTopic)
-		a, err := h.RequestWith(ctx, c.kafka(user))
+		a, err := h.RequestWith(ctx, c.Kafka(user))
 		require.NoError(t, err)
 		return h.accept(t, a)
 	}
 	require.Equal(t, []int{1, 2}, []int{join("reader"), join("root")})
-	a, err := (&kmsg.ConsumerGroupDescribeRequest{Groups: []string{"reader", "root"}}).RequestWith(ctx, c.kafka("reader"))
+	a, err := (&kmsg.ConsumerGroupDescribeRequest{Groups: []string{"reader", "root"}}).RequestWith(ctx,
+		c.Kafka("reader"))
 	require.NoError(t, err)
 	require.Len(t, a.Groups[0].Members, 1)
 	require.Equal(t, kerr.TopicAuthorizationFailed.Code, a.Groups[1].ErrorCode)
 	require.Empty(t, a.Groups[1].Members)
 
 	for user, want := range map[string]error{"reader": kerr.GroupAuthorizationFailed, "root": nil} {
-		a, err := c.kafka(user).SeedBrokers()[0].Request(ctx, setHeartbeat("reader", "100"))
+		a, err := c.Kafka(user).SeedBrokers()[0].Request(ctx, servertest.SetHeartbeat("reader", "100"))
 		require.NoError(t, err)
 		require.Equal(t, want, kerr.ErrorForCode(a.(*kmsg.IncrementalAlterConfigsResponse).Resources[0].ErrorCode))
 	}
@@ -123,8 +130,8 @@ func classicJoin(group, instance string, topics ...string) *kmsg.JoinGroupReques
 // A user must not learn through a classic member whether a topic exists, or take its partitions from other members.
 func TestPermissionsInMixedGroups(t *testing.T) {
 	t.Parallel()
-	ctx, c := t.Context(), startSecure(t, 1, false)
-	reader := c.kafka("reader")
+	ctx, c := t.Context(), servertest.StartSecure(t, 1, false)
+	reader := c.Kafka("reader")
 	join := func(topic string) error {
 		a, err := classicJoin("g", "old", topic).RequestWith(ctx, reader)
 		require.NoError(t, err)
@@ -150,37 +157,32 @@ func TestPermissionsInMixedGroups(t *testing.T) {
 // A mixed group has no leader that watches its topics, and its members with the consumer protocol may be silent.
 func TestClassicMemberNoticesANewTopic(t *testing.T) {
 	t.Parallel()
-	addr, _, _ := start(t, storage.Options{})
-	c := dial(t, addr)
+	addr, _, _ := servertest.Start(t, storage.Options{})
+	c := servertest.Dial(t, addr)
 	newHeartbeater("g", "silent", "default").beat(t, c)
-	joined := askKafka[*kmsg.JoinGroupResponse](t, c, classicJoin("g", "old", "t"))
+	joined := servertest.AskKafka[*kmsg.JoinGroupResponse](t, c, classicJoin("g", "old", "t"))
 	heartbeat := &kmsg.HeartbeatRequest{Group: "g", MemberID: joined.MemberID, Generation: joined.Generation}
-	require.Zero(t, askKafka[*kmsg.HeartbeatResponse](t, c, heartbeat).ErrorCode)
-	createTopic(t, c, "t")
-	require.Equal(t, kerr.RebalanceInProgress.Code, askKafka[*kmsg.HeartbeatResponse](t, c, heartbeat).ErrorCode)
-}
-
-func setHeartbeat(group, millis string) *kmsg.IncrementalAlterConfigsRequest {
-	return &kmsg.IncrementalAlterConfigsRequest{Resources: []kmsg.IncrementalAlterConfigsRequestResource{{
-		ResourceType: kmsg.ConfigResourceTypeGroupConfig, ResourceName: group,
-		Configs: []kmsg.IncrementalAlterConfigsRequestResourceConfig{{Name: "consumer.heartbeat.interval.ms", Value: &millis}},
-	}}}
+	require.Zero(t, servertest.AskKafka[*kmsg.HeartbeatResponse](t, c, heartbeat).ErrorCode)
+	servertest.CreateTopic(t, c, "t")
+	require.Equal(t, kerr.RebalanceInProgress.Code,
+		servertest.AskKafka[*kmsg.HeartbeatResponse](t, c, heartbeat).ErrorCode)
 }
 
 // Clients send requests about settings to any node.
 func TestSettingsOfGroupsOnFollowers(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 3)
-	led := c.leader()
-	followers := c.followers(led)
-	require.Zero(t, askKafka[*kmsg.IncrementalAlterConfigsResponse](t, dial(t, followers[0].addr), setHeartbeat("g", "123")).Resources[0].ErrorCode)
-	led.stop()
-	for _, n := range append(followers, c.leader()) {
-		c.eventually("the setting", func() error {
+	c := servertest.StartCluster(t, 3)
+	led := c.Leader()
+	followers := c.Followers(led)
+	require.Zero(t, servertest.AskKafka[*kmsg.IncrementalAlterConfigsResponse](t,
+		servertest.Dial(t, followers[0].Address), servertest.SetHeartbeat("g", "123")).Resources[0].ErrorCode)
+	led.Shutdown()
+	for _, n := range append(followers, c.Leader()) {
+		c.Eventually("the setting", func() error {
 			r := &kmsg.DescribeConfigsRequest{Resources: []kmsg.DescribeConfigsRequestResource{{
 				ResourceType: kmsg.ConfigResourceTypeGroupConfig, ResourceName: "g",
 			}}}
-			a := askKafka[*kmsg.DescribeConfigsResponse](t, dial(t, n.addr), r).Resources[0]
+			a := servertest.AskKafka[*kmsg.DescribeConfigsResponse](t, servertest.Dial(t, n.Address), r).Resources[0]
 			if a.ErrorCode == 0 {
 				require.Equal(t, "123", *a.Configs[0].Value)
 			}
@@ -196,10 +198,12 @@ func TestSettingsOfGroupsOnFollowers(t *testing.T) {
 func BenchmarkOneMoreConsumer(b *testing.B) {
 	for _, assignor := range []string{"uniform", "range"} {
 		b.Run(assignor, func(b *testing.B) {
-			led := startCluster(b, 3).leader()
-			_, err := kadm.NewClient(kafkaClient(b, led.addr)).CreateTopic(b.Context(), 10_000, -1, nil, "t")
+			led := servertest.StartCluster(b, 3).Leader()
+			_, err := kadm.NewClient(servertest.KafkaClient(b, led.Address)).CreateTopic(b.Context(), 10_000,
+				-1, nil, "t")
 			require.NoError(b, err)
-			c, otherConn, other := dial(b, led.addr), dial(b, led.addr), newHeartbeater("other", "a", "default")
+			c, otherConn, other := servertest.Dial(b, led.Address), servertest.Dial(b, led.Address),
+				newHeartbeater("other", "a", "default")
 			var members []*heartbeater
 			join := func() {
 				h := newHeartbeater("g", fmt.Sprintf("%022d", len(members)*7919%10007), "t")
@@ -215,7 +219,7 @@ func BenchmarkOneMoreConsumer(b *testing.B) {
 				join()
 			}
 			settle()
-			written := func() float64 { return float64(led.current.broker.Log.Metrics().EntryBytes) }
+			written := func() float64 { return float64(led.Instance().Broker.Log.Metrics().EntryBytes) }
 			figures := map[string][]float64{}
 			for b.Loop() {
 				beat, before := func() { other.beat(b, otherConn) }, written()

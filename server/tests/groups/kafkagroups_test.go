@@ -1,4 +1,4 @@
-package server
+package groups_test
 
 import (
 	"cmp"
@@ -21,6 +21,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/zue-log/zue/net/api"
+	"github.com/zue-log/zue/server/internal/servertest"
 	"github.com/zue-log/zue/storage"
 )
 
@@ -34,7 +35,8 @@ type consumer struct {
 }
 
 func consume(t *testing.T, addr string) *consumer {
-	c := &consumer{found: map[string]int{}, Client: kafkaClient(t, addr, kgo.ConsumerGroup("g"), kgo.ConsumeTopics("orders"), kgo.DisableAutoCommit(), kgo.BlockRebalanceOnPoll(),
+	c := &consumer{found: map[string]int{}, Client: servertest.KafkaClient(t, addr, kgo.ConsumerGroup("g"),
+		kgo.ConsumeTopics("orders"), kgo.DisableAutoCommit(), kgo.BlockRebalanceOnPoll(),
 		kgo.HeartbeatInterval(200*time.Millisecond))}
 	var ctx context.Context
 	ctx, c.stop = context.WithCancel(t.Context())
@@ -68,11 +70,11 @@ func (c *consumer) leave() {
 // Members join and leave in order, and the leader changes. Together, they read each record.
 func TestKafkaGroup(t *testing.T) {
 	t.Parallel()
-	k := startCluster(t, 3)
-	led := k.leader()
-	led.dial().create("orders", 6)
-	addr := k.followers(led)[0].addr
-	c := kafkaClient(t, addr, kgo.RecordPartitioner(kgo.RoundRobinPartitioner()))
+	k := servertest.StartCluster(t, 3)
+	led := k.Leader()
+	led.Dial().Create("orders", 6)
+	addr := k.Followers(led)[0].Address
+	c := servertest.KafkaClient(t, addr, kgo.RecordPartitioner(kgo.RoundRobinPartitioner()))
 	sent := 0
 	produce := func() {
 		var records []*kgo.Record
@@ -89,7 +91,7 @@ func TestKafkaGroup(t *testing.T) {
 	produce()
 	require.Eventually(t, func() bool { return a.count()+b.count() >= sent }, time.Minute, time.Millisecond)
 
-	led.stop() // it was the coordinator
+	led.Shutdown() // it was the coordinator
 	produce()
 	d := consume(t, addr)
 	all := func() map[string]int {
@@ -111,10 +113,10 @@ func TestKafkaGroup(t *testing.T) {
 // Offsets belong to a topic, not to its name, and only members may commit while there are any.
 func TestKafkaOffsets(t *testing.T) {
 	t.Parallel()
-	addr, _, _ := start(t, storage.Options{})
-	own := newPeer(t, addr)
-	own.create("orders", 2)
-	c := kafkaClient(t, addr)
+	addr, _, _ := servertest.Start(t, storage.Options{})
+	own := servertest.NewPeer(t, addr)
+	own.Create("orders", 2)
+	c := servertest.KafkaClient(t, addr)
 	commit := func(offset int64) error {
 		r := kmsg.NewPtrOffsetCommitRequest()
 		r.Group, r.Generation = "g", -1
@@ -152,36 +154,37 @@ func TestKafkaOffsets(t *testing.T) {
 	r.Topics = []kmsg.DeleteTopicsRequestTopic{{Topic: new("orders")}}
 	_, err = r.RequestWith(t.Context(), c)
 	require.NoError(t, err)
-	own.create("orders", 2)
+	own.Create("orders", 2)
 	require.EqualValues(t, -1, committed())
 }
 
 // A committed offset never goes back when the leader changes.
 func TestKafkaOffsetsAndLeaders(t *testing.T) {
 	t.Parallel()
-	k := startCluster(t, 3)
-	led := k.leader()
-	led.dial().create("orders", 1)
+	k := servertest.StartCluster(t, 3)
+	led := k.Leader()
+	led.Dial().Create("orders", 1)
 	var seeds []string
-	for _, n := range k.nodes {
-		seeds = append(seeds, n.addr)
+	for _, n := range k.Nodes {
+		seeds = append(seeds, n.Address)
 	}
-	c := kadm.NewClient(kafkaClient(t, seeds[0], kgo.SeedBrokers(seeds...), kgo.RetryTimeout(patience)))
+	c := kadm.NewClient(servertest.KafkaClient(t, seeds[0], kgo.SeedBrokers(seeds...),
+		kgo.RetryTimeout(servertest.Patience)))
 	committed := int64(0)
 	for round := range 5 {
 		done := make(chan struct{})
 		go func() {
 			defer close(done)
 			if round == 3 {
-				led.stop()
-				led.start()
+				led.Shutdown()
+				led.Start()
 				return
 			}
-			p := led.dial()
-			p.send(callOf(api.Transfer, api.NodeID{}))
-			p.frame()
+			p := led.Dial()
+			p.Send(servertest.CallOf(api.Transfer, api.NodeID{}))
+			p.Frame()
 		}()
-		k.eventually("20 more commits", func() error {
+		k.Eventually("20 more commits", func() error {
 			offsets := kadm.Offsets{}
 			offsets.AddOffset("orders", 0, committed+1, -1)
 			err := c.CommitAllOffsets(t.Context(), "g", offsets)
@@ -198,13 +201,13 @@ func TestKafkaOffsetsAndLeaders(t *testing.T) {
 			return nil
 		})
 		<-done
-		led = k.leader()
+		led = k.Leader()
 	}
 }
 
 // BenchmarkOffsetCommits measures 64 clients that commit one offset at a time. Compare it with BenchmarkAppends.
 func BenchmarkOffsetCommits(b *testing.B) {
-	addr, _, _ := start(b, storage.Options{})
+	addr, _, _ := servertest.Start(b, storage.Options{})
 	var commits [][]byte
 	for i := range 64 {
 		r := kmsg.NewPtrOffsetCommitRequest()
@@ -247,13 +250,14 @@ func BenchmarkOffsetCommits(b *testing.B) {
 // A new leader loads the longest metadata in full.
 func TestKafkaOffsetMetadata(t *testing.T) {
 	t.Parallel()
-	n := startCluster(t, 1).nodes[0]
-	n.dial().create("orders", 1)
+	n := servertest.StartCluster(t, 1).Nodes[0]
+	n.Dial().Create("orders", 1)
 	want := kadm.Offset{Topic: "orders", At: 1, Metadata: strings.Repeat("m", 4096)}
-	require.NoError(t, kadm.NewClient(kafkaClient(t, n.addr)).CommitAllOffsets(t.Context(), "g", kadm.OffsetsList{want}.Offsets()))
-	n.stop()
-	n.start()
-	found, err := kadm.NewClient(kafkaClient(t, n.addr)).FetchOffsets(t.Context(), "g")
+	require.NoError(t, kadm.NewClient(servertest.KafkaClient(t, n.Address)).CommitAllOffsets(t.Context(), "g",
+		kadm.OffsetsList{want}.Offsets()))
+	n.Shutdown()
+	n.Start()
+	found, err := kadm.NewClient(servertest.KafkaClient(t, n.Address)).FetchOffsets(t.Context(), "g")
 	require.NoError(t, err)
 	require.Equal(t, len(want.Metadata), len(found["orders"][0].Metadata))
 }

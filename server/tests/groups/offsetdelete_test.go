@@ -1,4 +1,4 @@
-package server
+package groups_test
 
 import (
 	"testing"
@@ -7,19 +7,21 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/zue-log/zue/server/internal/servertest"
 	"github.com/zue-log/zue/storage"
 )
 
 func TestKafkaOffsetDelete(t *testing.T) {
 	t.Parallel()
-	addr, _, _ := start(t, storage.Options{})
-	c := dial(t, addr)
+	addr, _, _ := servertest.Start(t, storage.Options{})
+	c := servertest.Dial(t, addr)
 	// remove names the partition 0 of the topic "default" twice, and then a partition that does not exist.
 	remove := func(group string) *kmsg.OffsetDeleteResponse {
-		return askKafka[*kmsg.OffsetDeleteResponse](t, c, &kmsg.OffsetDeleteRequest{Group: group, Topics: []kmsg.OffsetDeleteRequestTopic{
-			{Topic: "default", Partitions: make([]kmsg.OffsetDeleteRequestTopicPartition, 2)},
-			{Topic: "missing", Partitions: make([]kmsg.OffsetDeleteRequestTopicPartition, 1)},
-		}})
+		return servertest.AskKafka[*kmsg.OffsetDeleteResponse](t, c, &kmsg.OffsetDeleteRequest{Group: group,
+			Topics: []kmsg.OffsetDeleteRequestTopic{
+				{Topic: "default", Partitions: make([]kmsg.OffsetDeleteRequestTopicPartition, 2)},
+				{Topic: "missing", Partitions: make([]kmsg.OffsetDeleteRequestTopicPartition, 1)},
+			}})
 	}
 	subscription := func(topic string) []byte {
 		return (&kmsg.ConsumerMemberMetadata{Topics: []string{topic}}).AppendTo(nil)
@@ -50,9 +52,9 @@ func TestKafkaOffsetDelete(t *testing.T) {
 		},
 		{name: "workers", protocolType: "connect", ofGroup: kerr.NonEmptyGroup.Code, left: 7},
 	} {
-		require.NoError(t, commitOffset(t, c, g.name, 7))
+		require.NoError(t, servertest.CommitOffset(t, c, g.name, 7))
 		if g.protocolType != "" {
-			require.Zero(t, askKafka[*kmsg.JoinGroupResponse](t, c, &kmsg.JoinGroupRequest{
+			require.Zero(t, servertest.AskKafka[*kmsg.JoinGroupResponse](t, c, &kmsg.JoinGroupRequest{
 				Group: g.name, InstanceID: new("i"), SessionTimeoutMillis: 60_000, RebalanceTimeoutMillis: 60_000, ProtocolType: g.protocolType,
 				Protocols: []kmsg.JoinGroupRequestProtocol{{Name: "p", Metadata: g.metadata}},
 			}).ErrorCode)
@@ -63,7 +65,7 @@ func TestKafkaOffsetDelete(t *testing.T) {
 			require.Equal(t, g.ofPartition, a.Topics[0].Partitions[0].ErrorCode, g.name)
 			require.Equal(t, kerr.UnknownTopicOrPartition.Code, a.Topics[1].Partitions[0].ErrorCode, g.name)
 		}
-		left, err := fetchOffset(t, c, g.name)
+		left, err := servertest.FetchOffset(t, c, g.name)
 		require.NoError(t, err)
 		require.Equal(t, g.left, left, g.name)
 	}

@@ -1,4 +1,4 @@
-package server
+package groups_test
 
 import (
 	"errors"
@@ -16,9 +16,11 @@ import (
 
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/server"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/groups"
 	"github.com/zue-log/zue/server/internal/limit"
+	"github.com/zue-log/zue/server/internal/servertest"
 )
 
 // testClocks are the clocks of three nodes, which a test can set forward.
@@ -29,32 +31,34 @@ type testClocks struct {
 }
 
 // startWithClocks starts a cluster whose offsets expire after this time. Only the test searches for them.
-func startWithClocks(t *testing.T, retention time.Duration, tune func(*broker.Options)) (*testCluster, *testClocks) {
+func startWithClocks(
+	t *testing.T, retention time.Duration, tune ...func(*broker.Options),
+) (*servertest.Cluster, *testClocks) {
 	clocks := &testClocks{start: time.Now()}
-	k := startCluster(t, 3, func(o *MemberOptions) {
-		o.test.tune = tune
+	k := servertest.StartCluster(t, 3, func(o *server.MemberOptions) {
+		servertest.TuneBroker(o, tune...)
 		o.Server.OffsetsRetention = retention
-		o.test.now = func() (unix, uptime time.Duration) {
+		servertest.SetClocks(o, func() (unix, uptime time.Duration) {
 			uptime = time.Second + time.Since(clocks.start) + time.Duration(clocks.passed.Load())
 			return time.Duration(clocks.start.UnixNano()+clocks.jumped[o.Self].Load()) + uptime, uptime
-		}
+		})
 	})
-	k.whole(0)
+	k.AwaitWhole(0)
 	return k, clocks
 }
 
 // pass lets time pass, makes the leader search for expired offsets, and returns the groups that still exist.
-func (c *testClocks) pass(k *testCluster, d time.Duration) (names []string) {
+func (c *testClocks) pass(k *servertest.Cluster, d time.Duration) (names []string) {
 	c.passed.Add(int64(d))
-	k.eventually("the time of a majority", func() error {
-		s := k.leader().current
+	k.Eventually("the time of a majority", func() error {
+		s := k.Leader().Instance()
 		// Reports that were under way while the time passed are wrong. The next ones are right.
 		want := time.Now().Add(time.Duration(c.passed.Load())).UnixMilli()
-		if low, high := s.node.Clocks(k.t.Context()); max(low-want, want-low, high-want) > 10_000 {
+		if low, high := s.Node.Clocks(k.T.Context()); max(low-want, want-low, high-want) > 10_000 {
 			return fmt.Errorf("the time is %d to %d, not %d", low, high, want)
 		}
-		s.groups.Expire()
-		all, err := s.groups.List(new(s.broker.System()))
+		s.Groups.Expire()
+		all, err := s.Groups.List(new(s.Broker.System()))
 		names = nil
 		for _, d := range all {
 			names = append(names, d.Name)
@@ -68,10 +72,10 @@ func (c *testClocks) pass(k *testCluster, d time.Duration) (names []string) {
 func TestKafkaOffsetsAndOneClock(t *testing.T) {
 	t.Parallel()
 	const day = 24 * time.Hour
-	k, clocks := startWithClocks(t, 7*day, nil)
+	k, clocks := startWithClocks(t, 7*day)
 	clocks.pass(k, 0)
-	require.NoError(t, commitOffset(t, dial(t, k.leader().addr), "g", 1))
-	clocks.jumped[k.leader().id].Store(int64(8 * day))
+	require.NoError(t, servertest.CommitOffset(t, servertest.Dial(t, k.Leader().Address), "g", 1))
+	clocks.jumped[k.Leader().ID].Store(int64(8 * day))
 	for _, d := range []time.Duration{0, 2 * time.Hour, 6 * day} {
 		require.Equal(t, []string{"g"}, clocks.pass(k, d))
 	}
@@ -88,8 +92,9 @@ func TestKafkaOffsetsStayUntilMemoryIsShort(t *testing.T) {
 		for len(names) < most {
 			name := fmt.Sprintf("%s%02d", prefix, len(names))
 			var err error
-			k.eventually("the coordinator", func() error {
-				if err = commitOffset(t, dial(t, k.leader().addr), name, 1); errors.Is(err, kerr.InvalidCommitOffsetSize) {
+			k.Eventually("the coordinator", func() error {
+				if err = servertest.CommitOffset(t, servertest.Dial(t, k.Leader().Address), name, 1); errors.Is(err,
+					kerr.InvalidCommitOffsetSize) {
 					return nil
 				}
 				return err
@@ -108,18 +113,18 @@ func TestKafkaOffsetsStayUntilMemoryIsShort(t *testing.T) {
 	capacity := len(oldest) + len(older)
 	require.NotEmpty(t, older)
 	require.Equal(t, slices.Concat(older, oldest), clocks.pass(k, 400*day))
-	require.Zero(t, k.leader().current.reached("unused_offsets"))
-	require.Empty(t, lagsOf(k.leader().current.groups), "abandoned groups would crowd out the others")
+	require.Zero(t, k.Leader().Instance().Reached("unused_offsets"))
+	require.Empty(t, servertest.LagsOf(k.Leader().Instance().Groups), "abandoned groups would crowd out the others")
 
-	former := k.leader()
-	former.stop()
-	former.start()
+	former := k.Leader()
+	former.Shutdown()
+	former.Start()
 	require.Len(t, clocks.pass(k, 0), capacity)
 	recent := commitAll("a", 4)
 	left := clocks.pass(k, 0)
 	require.Subset(t, left, slices.Concat(recent, older))
 	require.Less(t, len(left), len(recent)+capacity)
-	require.NotZero(t, k.leader().current.reached("unused_offsets"))
+	require.NotZero(t, k.Leader().Instance().Reached("unused_offsets"))
 
 	recent = append(recent, commitAll("b", 100)...)
 	require.Len(t, recent, capacity, "as many commits succeed as if the unused offsets had expired")
@@ -129,24 +134,24 @@ func TestKafkaOffsetsStayUntilMemoryIsShort(t *testing.T) {
 // The retention counts from when the last member has left, also across a change of leader.
 func TestKafkaOffsetsOfVisitedGroup(t *testing.T) {
 	t.Parallel()
-	k, clocks := startWithClocks(t, 5*time.Minute, nil)
+	k, clocks := startWithClocks(t, 5*time.Minute)
 	clocks.pass(k, 0)
-	c := dial(t, k.leader().addr)
-	require.NoError(t, commitOffset(t, c, "g", 1))
+	c := servertest.Dial(t, k.Leader().Address)
+	require.NoError(t, servertest.CommitOffset(t, c, "g", 1))
 	for range 4 {
 		require.Equal(t, []string{"g"}, clocks.pass(k, 4*time.Minute))
-		j := askKafka[*kmsg.JoinGroupResponse](t, c, &kmsg.JoinGroupRequest{
+		j := servertest.AskKafka[*kmsg.JoinGroupResponse](t, c, &kmsg.JoinGroupRequest{
 			Group: "g", InstanceID: new("i"), SessionTimeoutMillis: 60_000, ProtocolType: "consumer",
 			Protocols: []kmsg.JoinGroupRequestProtocol{{Name: "p"}},
 		})
 		require.Zero(t, j.ErrorCode)
-		askKafka[*kmsg.LeaveGroupResponse](t, c,
+		servertest.AskKafka[*kmsg.LeaveGroupResponse](t, c,
 			&kmsg.LeaveGroupRequest{Group: "g", Members: []kmsg.LeaveGroupRequestMember{{MemberID: j.MemberID}}})
 	}
 	require.Equal(t, []string{"g"}, clocks.pass(k, 3*time.Minute))
-	old := k.leader()
-	old.stop()
-	old.start()
+	old := k.Leader()
+	old.Shutdown()
+	old.Start()
 	require.Equal(t, []string{"g"}, clocks.pass(k, time.Minute))
 	require.Empty(t, clocks.pass(k, 2*time.Minute))
 }
@@ -154,62 +159,64 @@ func TestKafkaOffsetsOfVisitedGroup(t *testing.T) {
 // The offsets in a deleted topic expire at once, and the log has their deletion.
 func TestKafkaOffsetsOfDeletedTopic(t *testing.T) {
 	t.Parallel()
-	n := startCluster(t, 1).nodes[0]
-	n.dial().create("other", 1)
-	require.NoError(t, commitOffset(t, dial(t, n.addr), "g", 1))
-	_, one := n.current.groups.Memory()
-	c := kadm.NewClient(kafkaClient(t, n.addr))
+	n := servertest.StartCluster(t, 1).Nodes[0]
+	n.Dial().Create("other", 1)
+	require.NoError(t, servertest.CommitOffset(t, servertest.Dial(t, n.Address), "g", 1))
+	_, one := n.Instance().Groups.Memory()
+	c := kadm.NewClient(servertest.KafkaClient(t, n.Address))
 	require.NoError(t, c.CommitAllOffsets(t.Context(), "g", kadm.OffsetsList{{Topic: "other"}}.Offsets()))
 	_, err := c.DeleteTopics(t.Context(), "other")
 	require.NoError(t, err)
-	n.current.groups.Expire()
-	n.stop()
-	n.start()
-	offset, err := fetchOffset(t, dial(t, n.addr), "g")
+	n.Instance().Groups.Expire()
+	n.Shutdown()
+	n.Start()
+	offset, err := servertest.FetchOffset(t, servertest.Dial(t, n.Address), "g")
 	require.NoError(t, err)
 	require.EqualValues(t, 1, offset)
-	_, loaded := n.current.groups.Memory()
+	_, loaded := n.Instance().Groups.Memory()
 	require.Equal(t, one, loaded)
 }
 
 // A node that was deposed and elected again has the commits of the leader in between.
 func TestKafkaOffsetsOfOldTerm(t *testing.T) {
 	t.Parallel()
-	k := startCluster(t, 3)
-	k.whole(0)
-	first := k.leader()
-	require.NoError(t, commitOffset(t, dial(t, first.addr), "g", 0))
-	for i, to := range []*testNode{k.followers(first)[0], first} {
-		k.eventually("the transfer", func() error {
-			if now := k.leader(); now != to {
-				_, err := now.current.node.Transfer(t.Context(), to.id)
-				return fmt.Errorf("node %d leads: %v", now.id, err)
+	k := servertest.StartCluster(t, 3)
+	k.AwaitWhole(0)
+	first := k.Leader()
+	require.NoError(t, servertest.CommitOffset(t, servertest.Dial(t, first.Address), "g", 0))
+	for i, to := range []*servertest.Node{k.Followers(first)[0], first} {
+		k.Eventually("the transfer", func() error {
+			if now := k.Leader(); now != to {
+				_, err := now.Instance().Node.Transfer(t.Context(), to.ID)
+				return fmt.Errorf("node %d leads: %v", now.ID, err)
 			}
 			return nil
 		})
-		c := dial(t, to.addr)
+		c := servertest.Dial(t, to.Address)
 		var got int64
-		k.eventually("the offset", func() (err error) {
-			got, err = fetchOffset(t, c, "g")
+		k.Eventually("the offset", func() (err error) {
+			got, err = servertest.FetchOffset(t, c, "g")
 			return err
 		})
 		require.EqualValues(t, i, got)
-		k.eventually("a commit", func() error { return commitOffset(t, c, "g", int64(i+1)) })
+		k.Eventually("a commit", func() error { return servertest.CommitOffset(t, c, "g", int64(i+1)) })
 	}
 }
 
 // While too few nodes are in sync, commits are refused beforehand, so the leader need not load the offsets again.
 func TestKafkaCommitWithoutQuorum(t *testing.T) {
 	t.Parallel()
-	k := startCluster(t, 3, func(o *MemberOptions) { o.Conf.Quorum = 3 })
-	k.whole(0)
-	led := k.leader()
-	c := dial(t, led.addr)
-	require.NoError(t, commitOffset(t, c, "g", 1))
-	k.followers(led)[0].stop()
-	require.Eventually(t, func() bool { return led.current.node.Refusal() != nil }, patience, time.Millisecond)
-	require.Equal(t, kerr.CoordinatorNotAvailable, commitOffset(t, c, "g", 2))
-	_, offsets := led.current.groups.Memory()
+	k := servertest.StartCluster(t, 3, func(o *server.MemberOptions) { o.Conf.Quorum = 3 })
+	k.AwaitWhole(0)
+	led := k.Leader()
+	c := servertest.Dial(t, led.Address)
+	require.NoError(t, servertest.CommitOffset(t, c, "g", 1))
+	k.Followers(led)[0].Shutdown()
+	require.Eventually(t, func() bool {
+		return led.Instance().Node.Refusal() != nil
+	}, servertest.Patience, time.Millisecond)
+	require.Equal(t, kerr.CoordinatorNotAvailable, servertest.CommitOffset(t, c, "g", 2))
+	_, offsets := led.Instance().Groups.Memory()
 	require.NotZero(t, offsets, "the machine was dropped")
 }
 
@@ -230,29 +237,29 @@ func TestPanicInSharedState(t *testing.T) {
 // A monitor of lag reads Kafka's records. It can start before the first group, and needs an ACL for the topic.
 func TestKafkaMonitor(t *testing.T) {
 	t.Parallel()
-	ctx, c := t.Context(), startSecure(t, 3, false)
+	ctx, c := t.Context(), servertest.StartSecure(t, 3, false)
 	ask := func() error {
 		r := &kmsg.MetadataRequest{
 			AllowAutoTopicCreation: true, Topics: []kmsg.MetadataRequestTopic{{Topic: new(wire.OffsetsTopic)}},
 		}
-		a, err := r.RequestWith(ctx, c.kafka("reader", kgo.SeedBrokers(c.followers(c.led)[0].addr)).SeedBrokers()[0])
+		a, err := r.RequestWith(ctx, c.Kafka("reader", kgo.SeedBrokers(c.Followers(c.Led)[0].Address)).SeedBrokers()[0])
 		require.NoError(t, err)
 		return kerr.ErrorForCode(a.Topics[0].ErrorCode)
 	}
 	require.Equal(t, kerr.TopicAuthorizationFailed, ask())
-	require.NoError(t, c.root.Grant(ctx, "User:reader", api.ACL{
+	require.NoError(t, c.Root.Grant(ctx, "User:reader", api.ACL{
 		Permission: api.PermissionRead, Pattern: wire.OffsetsTopic,
 	}))
-	c.eventually("the topic", ask)
+	c.Eventually("the topic", ask)
 
-	admin := kadm.NewClient(c.kafka("root"))
+	admin := kadm.NewClient(c.Kafka("root"))
 	require.NoError(t, admin.CommitAllOffsets(ctx, "g", kadm.OffsetsList{{Topic: "mine", At: 7, LeaderEpoch: -1, Metadata: "note"}}.Offsets()))
 	_, err := admin.DeleteGroup(ctx, "g")
 	require.NoError(t, err)
 	topics, err := admin.ListTopics(ctx, "mine")
 	require.NoError(t, err)
 	var records []*kgo.Record
-	for monitor := c.kafka("reader", kgo.ConsumeTopics(wire.OffsetsTopic)); len(records) < 3; {
+	for monitor := c.Kafka("reader", kgo.ConsumeTopics(wire.OffsetsTopic)); len(records) < 3; {
 		fetches := monitor.PollFetches(ctx)
 		require.NoError(t, fetches.Err())
 		records = append(records, fetches.Records()...)

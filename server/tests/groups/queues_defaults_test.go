@@ -1,4 +1,4 @@
-package server
+package groups_test
 
 import (
 	"fmt"
@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/zue-log/zue/server/internal/servertest"
 	"github.com/zue-log/zue/storage"
 )
 
@@ -24,9 +25,9 @@ type shareMember struct {
 }
 
 func newShareMember(t *testing.T, addr, group, topic string) *shareMember {
-	topics, err := kadm.NewClient(kafkaClient(t, addr)).ListTopics(t.Context(), topic)
+	topics, err := kadm.NewClient(servertest.KafkaClient(t, addr)).ListTopics(t.Context(), topic)
 	require.NoError(t, err)
-	m := &shareMember{t: t, conn: dial(t, addr), group: group}
+	m := &shareMember{t: t, conn: servertest.Dial(t, addr), group: group}
 	m.topic.TopicID = topics[topic].ID
 	for i := range int32(len(topics[topic].Partitions)) {
 		m.topic.Partitions = append(m.topic.Partitions, kmsg.ShareFetchRequestTopicPartition{Partition: i})
@@ -36,7 +37,7 @@ func newShareMember(t *testing.T, addr, group, topic string) *shareMember {
 
 // pollAndCommit fetches up to 100 records, accepts them in a second request, and adds their number to counts.
 func (m *shareMember) pollAndCommit(counts map[int]int) {
-	fetched := askKafka[*kmsg.ShareFetchResponse](m.t, m.conn, &kmsg.ShareFetchRequest{
+	fetched := servertest.AskKafka[*kmsg.ShareFetchResponse](m.t, m.conn, &kmsg.ShareFetchRequest{
 		GroupID: &m.group, MemberID: new("m"), ShareSessionEpoch: m.epoch, MaxBytes: 1 << 20, MaxRecords: 100,
 		Topics: []kmsg.ShareFetchRequestTopic{m.topic},
 	})
@@ -55,7 +56,7 @@ func (m *shareMember) pollAndCommit(counts map[int]int) {
 			accepted.Partitions = append(accepted.Partitions, acks)
 		}
 	}
-	require.Zero(m.t, askKafka[*kmsg.ShareAcknowledgeResponse](m.t, m.conn, &kmsg.ShareAcknowledgeRequest{
+	require.Zero(m.t, servertest.AskKafka[*kmsg.ShareAcknowledgeResponse](m.t, m.conn, &kmsg.ShareAcknowledgeRequest{
 		GroupID: &m.group, MemberID: new("m"), ShareSessionEpoch: m.epoch + 1,
 		Topics: []kmsg.ShareAcknowledgeRequestTopic{accepted},
 	}).ErrorCode)
@@ -65,24 +66,25 @@ func (m *shareMember) pollAndCommit(counts map[int]int) {
 // Only the first two partitions of each topic have records.
 func TestEveryPartitionOfAQueueGetsItsShare(t *testing.T) {
 	t.Parallel()
-	n := startCluster(t, 1).nodes[0]
-	a := newAPI(t, n.addr)
-	require.NoError(t, configureGroup(t, kafkaClient(t, n.addr), longLocks, "share.auto.offset.reset=earliest"))
+	n := servertest.StartCluster(t, 1).Nodes[0]
+	a := servertest.NewAPI(t, n.Address)
+	require.NoError(t, servertest.ConfigureGroup(t, servertest.KafkaClient(t, n.Address), longLocks,
+		"share.auto.offset.reset=earliest"))
 	for _, c := range []struct{ partitions, workers int }{{2, 1}, {30, 3}} {
 		topic := fmt.Sprint("jobs", c.partitions)
-		for _, partition := range n.dial().create(topic, uint32(c.partitions))[:2] {
-			n.appendBatch(partition, compressedJobs(t, 5000, 1))
+		for _, partition := range n.Dial().Create(topic, uint32(c.partitions))[:2] {
+			n.AppendBatch(partition, compressedJobs(t, 5000, 1))
 		}
 		var members []*shareMember
 		for range c.workers {
-			members = append(members, newShareMember(t, n.addr, "g", topic))
+			members = append(members, newShareMember(t, n.Address, "g", topic))
 		}
 		overKafka, overHTTP := map[int]int{}, map[int]int{}
 		for i := range 6 {
 			members[i%len(members)].pollAndCommit(overKafka)
 		}
 		for range 10 {
-			overHTTP[int(a.receive(topic, 1, "0s")[0].Record.Partition)]++
+			overHTTP[int(a.Receive(topic, 1, "0s")[0].Record.Partition)]++
 		}
 		require.Equal(t, map[int]int{0: 300, 1: 300}, overKafka, topic)
 		require.Equal(t, map[int]int{0: 5, 1: 5}, overHTTP, topic)
@@ -91,53 +93,56 @@ func TestEveryPartitionOfAQueueGetsItsShare(t *testing.T) {
 
 func TestAbortedJobsNeverRun(t *testing.T) {
 	t.Parallel()
-	addr, _, _ := start(t, storage.Options{})
-	a, k := newAPI(t, addr), kafkaClient(t, addr, kgo.TransactionalID("t"), kgo.DefaultProduceTopic("default"))
+	addr, _, _ := servertest.Start(t, storage.Options{})
+	a, k := servertest.NewAPI(t, addr), servertest.KafkaClient(t, addr, kgo.TransactionalID("t"),
+		kgo.DefaultProduceTopic("default"))
 	require.NoError(t, k.BeginTransaction())
 	require.NoError(t, k.ProduceSync(t.Context(), kgo.StringRecord("aborted")).FirstErr())
-	a.put("default", 0, "behind the transaction")
-	waiting := a.want(http.StatusOK, "POST /v1/queues/g/receive", `{"topic":"default","from":"start"}`)
+	a.Put("default", 0, "behind the transaction")
+	waiting := a.Want(http.StatusOK, "POST /v1/queues/g/receive", `{"topic":"default","from":"start"}`)
 	require.Contains(t, waiting, `"deliveries":[]`)
 	require.Contains(t, waiting, `"delayed":2`, "a worker must not take the queue for finished")
 	require.NoError(t, k.EndTransaction(t.Context(), kgo.TryAbort))
-	require.Equal(t, []string{"behind the transaction#1"}, shown(a.receive("default", 9, "60s")))
+	require.Equal(t, []string{"behind the transaction#1"}, servertest.ShownJobs(a.Receive("default", 9, "60s")))
 }
 
 func TestWhereAQueueBegins(t *testing.T) {
 	t.Parallel()
-	addr, _, _ := start(t, storage.Options{})
-	a, k := newAPI(t, addr), kafkaClient(t, addr)
-	createTopics(t, k, nil, "a", "b", "c")
+	addr, _, _ := servertest.Start(t, storage.Options{})
+	a, k := servertest.NewAPI(t, addr), servertest.KafkaClient(t, addr)
+	servertest.CreateTopics(t, k, nil, "a", "b", "c")
 	for _, topic := range []string{"a", "b", "c"} {
-		a.put(topic, 0, topic)
+		a.Put(topic, 0, topic)
 	}
-	require.Equal(t, []string{"a#1"}, shown(a.jobsOf("new", `{"topic":"a"}`)))
-	require.Empty(t, a.jobsOf("other", `{"topic":"a","from":"end"}`))
+	require.Equal(t, []string{"a#1"}, servertest.ShownJobs(jobsOf(a, "new", `{"topic":"a"}`)))
+	require.Empty(t, jobsOf(a, "other", `{"topic":"a","from":"end"}`))
 
 	counts := map[int]int{}
 	newShareMember(t, addr, "members", "a").pollAndCommit(counts)
 	require.Empty(t, counts, "Kafka's clients begin at the end")
-	require.Empty(t, a.jobsOf("members", `{"topic":"a"}`), "the group has a position")
-	require.Equal(t, []string{"b#1"}, shown(a.jobsOf("members", `{"topic":"b"}`)), "a further topic")
+	require.Empty(t, jobsOf(a, "members", `{"topic":"a"}`), "the group has a position")
+	require.Equal(t, []string{"b#1"}, servertest.ShownJobs(jobsOf(a, "members", `{"topic":"b"}`)), "a further topic")
 
-	require.NoError(t, configureGroup(t, k, longLocks))
-	require.Equal(t, []string{"b#1"}, shown(a.jobsOf("g", `{"topic":"b"}`)), "the group had only settings")
-	require.NoError(t, configureGroup(t, k, "share.auto.offset.reset=latest"))
-	require.Empty(t, a.jobsOf("g", `{"topic":"c"}`))
+	require.NoError(t, servertest.ConfigureGroup(t, k, longLocks))
+	require.Equal(t, []string{"b#1"}, servertest.ShownJobs(jobsOf(a, "g", `{"topic":"b"}`)),
+		"the group had only settings")
+	require.NoError(t, servertest.ConfigureGroup(t, k, "share.auto.offset.reset=latest"))
+	require.Empty(t, jobsOf(a, "g", `{"topic":"c"}`))
 }
 
 func TestDeadLetterLeavesOutACopyThatDoesNotFit(t *testing.T) {
 	t.Parallel()
-	n := startCluster(t, 1).nodes[0]
-	a, k := newAPI(t, n.addr), kafkaClient(t, n.addr, kgo.ProducerBatchCompression(kgo.GzipCompression()))
-	createTopics(t, k, map[string]*string{"max.message.bytes": new("10000")}, "jobs", "dead")
-	require.NoError(t, configureGroup(t, k,
+	n := servertest.StartCluster(t, 1).Nodes[0]
+	a, k := servertest.NewAPI(t, n.Address), servertest.KafkaClient(t, n.Address,
+		kgo.ProducerBatchCompression(kgo.GzipCompression()))
+	servertest.CreateTopics(t, k, map[string]*string{"max.message.bytes": new("10000")}, "jobs", "dead")
+	require.NoError(t, servertest.ConfigureGroup(t, k,
 		"errors.deadletterqueue.topic.name=dead", "errors.deadletterqueue.copy.record.enable=true"))
 	require.NoError(t, k.ProduceSync(t.Context(), &kgo.Record{Topic: "jobs", Value: make([]byte, 100_000)}).FirstErr())
-	a.put("jobs", 0, "small")
-	a.settle(http.StatusOK, "reject", "", a.receive("jobs", 2, "0s")...)
-	require.Empty(t, n.current.groups.UnwrittenDeadLetters())
-	deadLetters := a.want(http.StatusOK, "GET /v1/topics/dead/records", "")
-	require.Equal(t, []string{"", "small"}, decoded[apiPage](t, deadLetters).values())
+	a.Put("jobs", 0, "small")
+	a.Settle(http.StatusOK, "reject", "", a.Receive("jobs", 2, "0s")...)
+	require.Empty(t, n.Instance().Groups.UnwrittenDeadLetters())
+	deadLetters := a.Want(http.StatusOK, "GET /v1/topics/dead/records", "")
+	require.Equal(t, []string{"", "small"}, servertest.Decoded[servertest.Page](t, deadLetters).Values())
 	require.Regexp(t, `(?s)errors.offset".{0,9}"0".*errors.offset".{0,9}"1"`, deadLetters)
 }

@@ -1,4 +1,4 @@
-package server
+package http_test
 
 import (
 	"fmt"
@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/zue-log/zue/server/internal/servertest"
 	"github.com/zue-log/zue/storage"
 )
 
@@ -18,18 +19,18 @@ import (
 // that a topic has ended, or that a partition, a permission or a token does not exist.
 func TestAPIIsolatedNodeDoesNotGuess(t *testing.T) {
 	t.Parallel()
-	c := startSecure(t, 3, false)
-	a := newAPI(t, c.led.addr)
-	root := a.as("root")
-	otherCursor := root.page("/v1/topics/theirs/records").Cursor
-	for _, n := range c.followers(c.led) {
-		n.stop()
+	c := servertest.StartSecure(t, 3, false)
+	a := servertest.NewAPI(t, c.Led.Address)
+	root := a.As("root")
+	otherCursor := root.Page("/v1/topics/theirs/records").Cursor
+	for _, n := range c.Followers(c.Led) {
+		n.Shutdown()
 	}
 	var requests sync.WaitGroup // each one waits for an election
 	defer requests.Wait()
-	unavailable := func(a *httpAPI, route, body string) {
+	unavailable := func(a *servertest.API, route, body string) {
 		requests.Go(func() {
-			status, response := a.call(route, body)
+			status, response := a.Call(route, body)
 			assert.Equal(t, http.StatusServiceUnavailable, status, "%s: %.200s", route, response)
 		})
 	}
@@ -39,7 +40,7 @@ func TestAPIIsolatedNodeDoesNotGuess(t *testing.T) {
 	} {
 		unavailable(root, "GET "+path, "")
 		requests.Go(func() {
-			response, err := root.send("GET "+path+"stale=true", "")
+			response, err := root.Send("GET "+path+"stale=true", "")
 			if assert.NoError(t, err) {
 				defer response.Body.Close()
 				assert.Equal(t, http.StatusOK, response.StatusCode, path)
@@ -53,43 +54,44 @@ func TestAPIIsolatedNodeDoesNotGuess(t *testing.T) {
 	unavailable(root, "PATCH /v1/topics/mine", `{}`)
 	unavailable(root, "DELETE /v1/topics/new", "")
 	unavailable(root, "GET /v1/groups/new", "")
-	unavailable(a.as("reader"), "POST "+records, `{"records":[{"value":""}]}`)
-	unavailable(a.as("newcomer"), "GET /v1/cluster", "")
-	unavailable(a.with("Authorization", "Bearer new"), "GET /v1/cluster", "")
+	unavailable(a.As("reader"), "POST "+records, `{"records":[{"value":""}]}`)
+	unavailable(a.As("newcomer"), "GET /v1/cluster", "")
+	unavailable(a.With("Authorization", "Bearer new"), "GET /v1/cluster", "")
 }
 
 // Aborted records that a cursor has passed in one partition do not hide that unread records of another partition were
 // removed.
 func TestAPICursorNoticesTrimBesideAbortedRecords(t *testing.T) {
 	t.Parallel()
-	addr, _, _ := start(t, storage.Options{}, fullPages)
-	a := newAPI(t, addr)
-	a.want(http.StatusCreated, "POST /v1/topics", `{"name":"t"}`)
-	producer := kafkaClient(t, addr, kgo.TransactionalID("aborted"))
+	addr, _, _ := servertest.Start(t, storage.Options{}, fullPages)
+	a := servertest.NewAPI(t, addr)
+	a.Want(http.StatusCreated, "POST /v1/topics", `{"name":"t"}`)
+	producer := servertest.KafkaClient(t, addr, kgo.TransactionalID("aborted"))
 	beginWithRecords(t, producer, "default", 5)
 	require.NoError(t, producer.EndTransaction(t.Context(), kgo.TryAbort))
 	for i := range 3 {
-		a.put("t", 0, fmt.Sprint(i))
+		a.Put("t", 0, fmt.Sprint(i))
 	}
 	const path = "/v1/records?topics=t,default"
-	cursor := a.page(path + "&limit=1").Cursor
+	cursor := a.Page(path + "&limit=1").Cursor
 	for before, status := range []int{http.StatusOK, http.StatusOK, http.StatusConflict} {
 		offsets := kadm.Offsets{}
 		offsets.AddOffset("t", 0, int64(before), -1)
 		_, err := kadm.NewClient(producer).DeleteRecords(t.Context(), offsets)
 		require.NoError(t, err)
-		a.want(status, "GET "+path+"&cursor="+cursor, "")
+		a.Want(status, "GET "+path+"&cursor="+cursor, "")
 	}
 }
 
 // The records that a node replays at its start are not new appends.
 func TestAPINoRateAfterRestart(t *testing.T) {
 	t.Parallel()
-	n := startCluster(t, 1).nodes[0]
-	a := newAPI(t, n.addr)
-	a.want(http.StatusCreated, "POST /v1/topics", `{"name":"t"}`)
-	a.put("t", 0, "old")
-	n.stop()
-	n.start()
-	require.Contains(t, newAPI(t, n.addr).want(http.StatusOK, "GET /v1/topics/t", ""), `"records_per_second":0,`)
+	n := servertest.StartCluster(t, 1).Nodes[0]
+	a := servertest.NewAPI(t, n.Address)
+	a.Want(http.StatusCreated, "POST /v1/topics", `{"name":"t"}`)
+	a.Put("t", 0, "old")
+	n.Shutdown()
+	n.Start()
+	require.Contains(t, servertest.NewAPI(t, n.Address).Want(http.StatusOK, "GET /v1/topics/t", ""),
+		`"records_per_second":0,`)
 }

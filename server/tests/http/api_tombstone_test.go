@@ -1,4 +1,4 @@
-package server
+package http_test
 
 import (
 	"fmt"
@@ -8,26 +8,28 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/zue-log/zue/server/internal/servertest"
 )
 
 // Producers disagree on the partition of a key: librdkafka puts "ann" into partition 3 of 6, and Java into partition 2.
 func TestAPITombstoneReachesEachPartitionWithTheKey(t *testing.T) {
 	t.Parallel()
-	anonymous := newAPI(t, startSecure(t, 1, false).led.addr)
-	root, writer := anonymous.as("root"), anonymous.as("writer")
+	anonymous := servertest.NewAPI(t, servertest.StartSecure(t, 1, false).Led.Address)
+	root, writer := anonymous.As("root"), anonymous.As("writer")
 	topics := 0
 	// deletes sends records to a new topic with the key in partition 3, and returns the partitions of the tombstones.
-	deletes := func(a *httpAPI, fields, records string) (partitions []int, response string) {
+	deletes := func(a *servertest.API, fields, records string) (partitions []int, response string) {
 		topics++
 		topic := fmt.Sprint("mine", topics)
-		root.want(http.StatusCreated, "POST /v1/topics",
+		root.Want(http.StatusCreated, "POST /v1/topics",
 			fmt.Sprintf(`{"name":%q,"partitions":6,"settings":{"cleanup.policy":"compact"}}`, topic))
 		path := "/v1/topics/" + topic + "/records"
-		root.want(http.StatusOK, "POST "+path,
+		root.Want(http.StatusOK, "POST "+path,
 			`{"records":[{"key":"ann","value":"Oslo","partition":3},{"key":"bob","value":"Rome","partition":0}]}`)
-		response = a.want(http.StatusOK, "POST /v1/append",
+		response = a.Want(http.StatusOK, "POST /v1/append",
 			fmt.Sprintf(`{"appends":[{"topic":%q,%s"records":[%s]}]}`, topic, fields, records))
-		for _, r := range root.page(path + "?filter=" + url.QueryEscape("value == null")).Records {
+		for _, r := range root.Page(path + "?filter=" + url.QueryEscape("value == null")).Records {
 			partitions = append(partitions, r.Partition)
 		}
 		slices.Sort(partitions)
@@ -35,7 +37,7 @@ func TestAPITombstoneReachesEachPartitionWithTheKey(t *testing.T) {
 	}
 	const tombstone = `{"key":"ann","value":null}`
 	for _, test := range []struct {
-		user            *httpAPI
+		user            *servertest.API
 		fields, records string
 		want            []int
 	}{
@@ -52,7 +54,7 @@ func TestAPITombstoneReachesEachPartitionWithTheKey(t *testing.T) {
 	require.JSONEq(t, `{"offsets":[{"topic":"mine6","partition":2,"offset":0},{"topic":"mine6","partition":3,"offset":2}]}`,
 		response)
 
-	root.want(http.StatusCreated, "POST /v1/topics", `{"name":"mine-jobs","partitions":6}`)
-	writer.want(http.StatusOK, "POST /v1/topics/mine-jobs/records", `{"records":[`+tombstone+`]}`)
-	require.Len(t, root.page("/v1/topics/mine-jobs/records").Records, 1, "without compaction, a copy is a duplicate")
+	root.Want(http.StatusCreated, "POST /v1/topics", `{"name":"mine-jobs","partitions":6}`)
+	writer.Want(http.StatusOK, "POST /v1/topics/mine-jobs/records", `{"records":[`+tombstone+`]}`)
+	require.Len(t, root.Page("/v1/topics/mine-jobs/records").Records, 1, "without compaction, a copy is a duplicate")
 }

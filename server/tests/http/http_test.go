@@ -1,4 +1,4 @@
-package server
+package http_test
 
 import (
 	"context"
@@ -7,7 +7,6 @@ import (
 	"net"
 	"net/http"
 	"os"
-	"strings"
 	"sync"
 	"syscall"
 	"testing"
@@ -18,27 +17,18 @@ import (
 
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/server"
 	"github.com/zue-log/zue/server/internal/broker"
+	"github.com/zue-log/zue/server/internal/servertest"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/vfs"
 	"github.com/zue-log/zue/tests/harness"
 )
 
-func fetch(t *testing.T, url string) (code int, body string) {
-	t.Helper()
-	c := http.Client{Transport: &http.Transport{DisableKeepAlives: true}}
-	r, err := c.Get(url)
-	require.NoError(t, err)
-	defer r.Body.Close()
-	b, err := io.ReadAll(r.Body)
-	require.NoError(t, err)
-	return r.StatusCode, string(b)
-}
-
 // One port serves clients and browsers.
 func TestHTTP(t *testing.T) {
 	t.Parallel()
-	addr, _, _ := start(t, storage.Options{})
+	addr, _, _ := servertest.Start(t, storage.Options{})
 	c, err := client.Dial(t.Context(), []string{addr}, client.Options{})
 	require.NoError(t, err)
 	defer c.Close()
@@ -46,30 +36,30 @@ func TestHTTP(t *testing.T) {
 		_, err = c.Append(t.Context(), nil, []byte("v"))
 		require.NoError(t, err)
 	}
-	code, body := fetch(t, "http://"+addr+"/readyz?verbose")
+	code, body := servertest.Get(t, "http://"+addr+"/readyz?verbose")
 	require.Equal(t, http.StatusOK, code, body)
-	_, body = fetch(t, "http://"+addr+"/metrics")
+	_, body = servertest.Get(t, "http://"+addr+"/metrics")
 	require.Contains(t, body, "zue_appended_records_total 3\n")
 	require.Contains(t, body, "zue_sent_records_total 0\n")
 	require.Contains(t, body, "zue_append_memory_bytes 0\n")
 	require.Contains(t, body, `zue_http_responses_total{code="200"} 1`+"\n")
-	reader := newPeer(t, addr)
-	reader.send(fetchOne{MaxBytes: 1 << 20})
-	require.Equal(t, wire.TypeFetchResponse, reader.frame().Type)
-	_, body = fetch(t, "http://"+addr+"/metrics")
+	reader := servertest.NewPeer(t, addr)
+	reader.Send(servertest.FetchOne{MaxBytes: 1 << 20})
+	require.Equal(t, wire.TypeFetchResponse, reader.Frame().Type)
+	_, body = servertest.Get(t, "http://"+addr+"/metrics")
 	require.NotContains(t, body, "zue_sent_records_total 0\n")
 }
 
 // HTTP after a request of a client, and garbage, end only their own connection.
 func TestHTTPGarbage(t *testing.T) {
 	t.Parallel()
-	addr, _, _ := start(t, storage.Options{})
+	addr, _, _ := servertest.Start(t, storage.Options{})
 	for _, text := range []string{
 		"GET \x00\xff\r\n\r\n",
 		"GET / HTTP/9.9\r\n\r\n",
 		"POST / HTTP/1.1\r\nHost: localhost\r\nContent-Length: -1\r\n\r\n",
 	} {
-		c := dial(t, addr)
+		c := servertest.Dial(t, addr)
 		_, err := io.WriteString(c, text)
 		require.NoError(t, err)
 		response, err := io.ReadAll(c)
@@ -77,14 +67,14 @@ func TestHTTPGarbage(t *testing.T) {
 		require.Contains(t, string(response), "HTTP/1.1 ", "%q", text)
 		require.NotContains(t, string(response), "200 OK", "%q", text)
 	}
-	unknown := dial(t, addr)
-	send(t, unknown, "ff ff ff ff ff")
+	unknown := servertest.Dial(t, addr)
+	servertest.SendHex(t, unknown, "ff ff ff ff ff")
 	_, err := io.ReadAll(unknown)
 	require.NoError(t, err, "the server closes the connection")
-	slow := dial(t, addr)
+	slow := servertest.Dial(t, addr)
 	_, err = io.WriteString(slow, "G")
 	require.NoError(t, err)
-	code, _ := fetch(t, "http://"+addr+"/livez")
+	code, _ := servertest.Get(t, "http://"+addr+"/livez")
 	require.Equal(t, http.StatusOK, code)
 	_, err = io.WriteString(slow, "ET /livez HTTP/1.0\r\nHost: a\r\n\r\n")
 	require.NoError(t, err)
@@ -96,7 +86,7 @@ func TestHTTPGarbage(t *testing.T) {
 // A topic that is not among the busiest must not look idle.
 func TestRateOfQuietTopic(t *testing.T) {
 	t.Parallel()
-	addr, _, _ := start(t, storage.Options{Sync: storage.SyncNever()})
+	addr, _, _ := servertest.Start(t, storage.Options{Sync: storage.SyncNever()})
 	c, err := client.Dial(t.Context(), []string{addr}, client.Options{})
 	require.NoError(t, err)
 	defer c.Close()
@@ -108,43 +98,32 @@ func TestRateOfQuietTopic(t *testing.T) {
 		_, _, err = topic.Append(t.Context(), nil, make([]byte, i))
 		require.NoError(t, err)
 	}
-	_, body := fetch(t, "http://"+addr+"/v1/topics?search=t0")
+	_, body := servertest.Get(t, "http://"+addr+"/v1/topics?search=t0")
 	require.Regexp(t, `"records_per_second":(1|0\.)`, body)
-}
-
-// awaitHTTP waits until a URL answers with this code, and with a body that contains want.
-func awaitHTTP(t *testing.T, url string, code int, want string) {
-	t.Helper()
-	(&testCluster{t: t}).eventually(url, func() error {
-		if got, body := fetch(t, url); got != code || !strings.Contains(body, want) {
-			return fmt.Errorf("status %d: %s", got, body)
-		}
-		return nil
-	})
 }
 
 // A node without a majority is alive, but not ready.
 func TestReadyNeedsMajority(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 3)
-	awaitHTTP(t, "http://"+c.leader().addr+"/metrics", http.StatusOK, "zue_is_leader 1\n")
-	url := "http://" + c.nodes[2].addr
-	awaitHTTP(t, url+"/readyz", http.StatusOK, "ok")
-	c.nodes[1].stop()
-	c.nodes[0].stop()
-	awaitHTTP(t, url+"/readyz", http.StatusServiceUnavailable, "[-] up to date")
-	awaitHTTP(t, url+"/livez", http.StatusOK, "ok")
+	c := servertest.StartCluster(t, 3)
+	servertest.AwaitHTTP(t, "http://"+c.Leader().Address+"/metrics", http.StatusOK, "zue_is_leader 1\n")
+	url := "http://" + c.Nodes[2].Address
+	servertest.AwaitHTTP(t, url+"/readyz", http.StatusOK, "ok")
+	c.Nodes[1].Shutdown()
+	c.Nodes[0].Shutdown()
+	servertest.AwaitHTTP(t, url+"/readyz", http.StatusServiceUnavailable, "[-] up to date")
+	servertest.AwaitHTTP(t, url+"/livez", http.StatusOK, "ok")
 }
 
 // A single server says that its disk is stuck.
 func TestStuckDisk(t *testing.T) {
 	t.Parallel()
 	mem, stuck := vfs.NewMem(), make(chan struct{})
-	addr, _, _ := start(t, storage.Options{FS: mem}, func(s *broker.Options) {
+	addr, _, _ := servertest.Start(t, storage.Options{FS: mem}, func(s *broker.Options) {
 		s.Limits.Timeouts.StuckWrite = 100 * time.Millisecond
 	})
-	p := newPeer(t, addr)
-	p.append("a")
+	p := servertest.NewPeer(t, addr)
+	p.Append("a")
 	release := sync.OnceFunc(func() { close(stuck) })
 	defer release()
 	mem.Inject(func(op vfs.Op, _ string) error {
@@ -155,12 +134,12 @@ func TestStuckDisk(t *testing.T) {
 	})
 	request, err := wire.AppendRequest{Value: []byte("b")}.AppendTo(nil)
 	require.NoError(t, err)
-	_, err = p.c.Write(request)
+	_, err = p.Conn.Write(request)
 	require.NoError(t, err)
-	awaitHTTP(t, "http://"+addr+"/livez", http.StatusServiceUnavailable, "disk")
-	awaitHTTP(t, "http://"+addr+"/status", http.StatusOK, "check its disk")
+	servertest.AwaitHTTP(t, "http://"+addr+"/livez", http.StatusServiceUnavailable, "disk")
+	servertest.AwaitHTTP(t, "http://"+addr+"/status", http.StatusOK, "check its disk")
 	release()
-	awaitHTTP(t, "http://"+addr+"/livez", http.StatusOK, "ok")
+	servertest.AwaitHTTP(t, "http://"+addr+"/livez", http.StatusOK, "ok")
 }
 
 // A single server whose disk has failed a write serves reads, also to Kafka's clients. So Kubernetes must neither
@@ -168,16 +147,16 @@ func TestStuckDisk(t *testing.T) {
 func TestFailedSingleServerStaysUp(t *testing.T) {
 	t.Parallel()
 	mem := vfs.NewMem()
-	m, err := StartMember(MemberOptions{
-		Dir: "data", Listener: harness.Listen(t).(Listener), Storage: storage.Options{FS: mem},
+	m, err := server.StartMember(server.MemberOptions{
+		Dir: "data", Listener: harness.Listen(t).(server.Listener), Storage: storage.Options{FS: mem},
 	})
 	require.NoError(t, err)
 	defer func() { require.ErrorIs(t, m.Stop(t.Context()), storage.ErrFailed) }()
 	addr := m.Addr().String()
-	c := connect(t, addr, client.Options{NoRetry: true})
+	c := servertest.Connect(t, addr, client.Options{NoRetry: true})
 	_, err = c.Append(t.Context(), nil, []byte("stored"))
 	require.NoError(t, err)
-	require.Equal(t, []string{addr}, brokersOf(t, addr))
+	require.Equal(t, []string{addr}, servertest.BrokersOf(t, addr))
 	mem.Inject(func(op vfs.Op, _ string) error {
 		if op == vfs.OpSync {
 			return syscall.EIO
@@ -185,14 +164,14 @@ func TestFailedSingleServerStaysUp(t *testing.T) {
 		return nil
 	})
 	_, err = c.Append(t.Context(), nil, []byte("refused"))
-	requireCode(t, wire.CodeIOError, err)
-	<-m.instance().node.Done()
+	servertest.RequireCode(t, wire.CodeIOError, err)
+	<-servertest.InstanceOf(m).Node.Done()
 	for _, path := range []string{"/livez", "/readyz"} {
-		awaitHTTP(t, "http://"+addr+path, http.StatusOK, "ok")
+		servertest.AwaitHTTP(t, "http://"+addr+path, http.StatusOK, "ok")
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), servertest.Patience)
 	defer cancel()
-	fetches := kafkaClient(t, addr, kgo.ConsumeTopics("default")).PollRecords(ctx, 1)
+	fetches := servertest.KafkaClient(t, addr, kgo.ConsumeTopics("default")).PollRecords(ctx, 1)
 	require.NoError(t, fetches.Err())
 	require.Equal(t, "stored", string(fetches.Records()[0].Value))
 }
@@ -200,7 +179,7 @@ func TestFailedSingleServerStaysUp(t *testing.T) {
 // With 10,000 topics, a scrape stays short.
 func TestMetricsOfManyTopics(t *testing.T) {
 	t.Parallel()
-	addr, _, _ := start(t, storage.Options{Sync: storage.SyncNever()})
+	addr, _, _ := servertest.Start(t, storage.Options{Sync: storage.SyncNever()})
 	c, err := client.Dial(t.Context(), []string{addr}, client.Options{})
 	require.NoError(t, err)
 	defer c.Close()
@@ -218,7 +197,7 @@ func TestMetricsOfManyTopics(t *testing.T) {
 	best := time.Hour
 	for range 10 {
 		begin := time.Now()
-		_, body := fetch(t, "http://"+addr+"/metrics")
+		_, body := servertest.Get(t, "http://"+addr+"/metrics")
 		best = min(best, time.Since(begin))
 		require.Less(t, len(body), 1<<20)
 	}
@@ -232,10 +211,12 @@ func TestNoHTTP(t *testing.T) {
 	t.Parallel()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
-	m, err := StartMember(MemberOptions{Dir: t.TempDir(), Listener: l.(*net.TCPListener), HTTP: HTTPOptions{Off: true}})
+	m, err := server.StartMember(server.MemberOptions{
+		Dir: t.TempDir(), Listener: l.(*net.TCPListener), HTTP: server.HTTPOptions{Off: true},
+	})
 	require.NoError(t, err)
 	defer func() { require.NoError(t, m.Stop(t.Context())) }()
-	c := dial(t, l.Addr().String())
+	c := servertest.Dial(t, l.Addr().String())
 	_, err = io.WriteString(c, "GET / HTTP/1.0\r\n\r\n")
 	require.NoError(t, err)
 	response, err := io.ReadAll(c)
@@ -246,7 +227,9 @@ func TestNoHTTP(t *testing.T) {
 // Only pages of this server may read its records.
 func TestOtherPages(t *testing.T) {
 	t.Parallel()
-	addr := startCluster(t, 1, func(o *MemberOptions) { o.HTTP.Hosts = []string{"zue.example"} }).nodes[0].addr
+	addr := servertest.StartCluster(t, 1, func(o *server.MemberOptions) {
+		o.HTTP.Hosts = []string{"zue.example"}
+	}).Nodes[0].Address
 	status := func(path string, change func(*http.Request)) int {
 		r, err := http.NewRequest(http.MethodGet, "http://"+addr+path, nil)
 		require.NoError(t, err)
@@ -290,9 +273,9 @@ func TestOtherPages(t *testing.T) {
 // Clients that never finish their requests cannot lock out a new client.
 func TestUnfinishedHTTPRequests(t *testing.T) {
 	t.Parallel()
-	addr, _, _ := start(t, storage.Options{})
+	addr, _, _ := servertest.Start(t, storage.Options{})
 	request := func(text string) net.Conn {
-		c := dial(t, addr)
+		c := servertest.Dial(t, addr)
 		_, err := io.WriteString(c, text)
 		require.NoError(t, err)
 		return c
@@ -307,7 +290,7 @@ func TestUnfinishedHTTPRequests(t *testing.T) {
 
 // No bytes after a method make the server panic or hang.
 func FuzzHTTP(f *testing.F) {
-	addr, s, _ := start(f, storage.Options{Sync: storage.SyncNever()})
+	addr, s, _ := servertest.Start(f, storage.Options{Sync: storage.SyncNever()})
 	f.Add("POST /v1/append", `{"appends":[{"topic":"default","expected_offset":0,"records":[{"key_base64":"/w==","value":"\n","headers":[{"key":"","value":null}]}]}]}`)
 	f.Add("PATCH /v1/topics/default", `{"partitions":2,"settings":{"retention.ms":null}}`)
 	f.Add("GET /v1/records?topics=default&filter=value.a.exists(i,i==key)", "")
@@ -315,20 +298,20 @@ func FuzzHTTP(f *testing.F) {
 	f.Add("GET /v1/topics/default/records?cursor=AAAAAAAAAAEAAAAAAAABAv____8AAAAE", "")
 	f.Add("POST /v1/groups/g/reset HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\nc\r\n{\"to\":\"end\"}\r\n0\r\n\r\nHEAD /", "")
 	f.Fuzz(func(t *testing.T, head, body string) {
-		c := dial(t, addr)
+		c := servertest.Dial(t, addr)
 		_, _ = fmt.Fprintf(c, "%s HTTP/1.1\r\nHost: localhost\r\nContent-Length: %d\r\n\r\n%s", head, len(body), body) // the server may have refused it
 		_ = c.CloseWrite()
 		_, err := io.Copy(io.Discard, c)
 		require.NotErrorIs(t, err, os.ErrDeadlineExceeded)
-		require.Zero(t, s.reached("panic"))
+		require.Zero(t, s.Reached("panic"))
 	})
 }
 
 // Load balancers probe with host names of their own. They get the result of a health check, but no details.
 func TestHealthCheckWithUnknownHost(t *testing.T) {
 	t.Parallel()
-	addr, _, _ := start(t, storage.Options{})
-	c := dial(t, addr)
+	addr, _, _ := servertest.Start(t, storage.Options{})
+	c := servertest.Dial(t, addr)
 	_, err := io.WriteString(c, "GET /readyz?verbose HTTP/1.0\r\nHost: balancer.example\r\n\r\n")
 	require.NoError(t, err)
 	response, err := io.ReadAll(c)

@@ -1,4 +1,4 @@
-package server
+package http_test
 
 import (
 	"net/http"
@@ -10,23 +10,24 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/zue-log/zue/server/internal/broker"
+	"github.com/zue-log/zue/server/internal/servertest"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/tests/harness/reference"
 )
 
 func TestHTTPInterface(t *testing.T) {
 	t.Parallel()
-	addr, _, _ := start(t, storage.Options{})
-	document := newAPI(t, addr).want(http.StatusOK, "GET /v1/openapi.json", "")
+	addr, _, _ := servertest.Start(t, storage.Options{})
+	document := servertest.NewAPI(t, addr).Want(http.StatusOK, "GET /v1/openapi.json", "")
 	reference.CheckInterface(t, "http", reference.OpenAPIFacts(t, document))
 }
 
 // Nodes of different releases forward operations to each other. TestHTTPInterface covers those that clients can call.
 func TestInternalOperationsInterface(t *testing.T) {
 	t.Parallel()
-	_, s, _ := start(t, storage.Options{})
+	_, s, _ := servertest.Start(t, storage.Options{})
 	// The broker does not export its internal operations, so that no protocol can call them.
-	table := reflect.ValueOf(s.broker).Elem().FieldByName("operations")
+	table := reflect.ValueOf(s.Broker).Elem().FieldByName("operations")
 	var facts []string
 	for name, op := range *(*map[string]*broker.Operation)(table.Addr().UnsafePointer()) {
 		if !op.Public() {
@@ -40,12 +41,12 @@ func TestInternalOperationsInterface(t *testing.T) {
 // A client that is generated from the description, or validates with it, must accept what later versions add.
 func TestDescriptionAllowsAdditionsToResponses(t *testing.T) {
 	t.Parallel()
-	addr, _, _ := start(t, storage.Options{})
+	addr, _, _ := servertest.Start(t, storage.Options{})
 	type description struct {
 		Paths      map[string]map[string]struct{ Responses any }
 		Components struct{ Schemas map[string]any }
 	}
-	d := decoded[description](t, newAPI(t, addr).want(http.StatusOK, "GET /v1/openapi.json", ""))
+	d := servertest.Decoded[description](t, servertest.NewAPI(t, addr).Want(http.StatusOK, "GET /v1/openapi.json", ""))
 	var check func(route string, node any)
 	check = func(route string, node any) {
 		object, _ := node.(map[string]any)
@@ -75,16 +76,16 @@ func TestDescriptionAllowsAdditionsToResponses(t *testing.T) {
 // being validated, as the race detector checks.
 func TestDescriptionIsBuiltBesideRequests(t *testing.T) {
 	t.Parallel()
-	addr, _, _ := start(t, storage.Options{})
-	a := newAPI(t, addr)
+	addr, _, _ := servertest.Start(t, storage.Options{})
+	a := servertest.NewAPI(t, addr)
 	const receive = "POST /v1/queues/g/receive"
-	a.want(http.StatusBadRequest, receive, `{"topic":5}`)
+	a.Want(http.StatusBadRequest, receive, `{"topic":5}`)
 	var wg sync.WaitGroup
 	wg.Go(func() {
 		for range 100 {
-			a.want(http.StatusBadRequest, receive, `{"topic":5}`)
+			a.Want(http.StatusBadRequest, receive, `{"topic":5}`)
 		}
 	})
-	a.want(http.StatusOK, "GET /v1/openapi.json", "")
+	a.Want(http.StatusOK, "GET /v1/openapi.json", "")
 	wg.Wait()
 }

@@ -1,4 +1,4 @@
-package server
+package http_test
 
 import (
 	"context"
@@ -16,6 +16,7 @@ import (
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/server/internal/servertest"
 	"github.com/zue-log/zue/storage"
 )
 
@@ -32,18 +33,18 @@ func beginWithRecords(t *testing.T, producer *kgo.Client, topic string, n int) {
 
 func TestStatusOfTransactions(t *testing.T) {
 	t.Parallel()
-	ctx, c := t.Context(), startSecure(t, 1, false)
-	require.NoError(t, c.root.Grant(ctx, "User:writer", api.ACL{
+	ctx, c := t.Context(), servertest.StartSecure(t, 1, false)
+	require.NoError(t, c.Root.Grant(ctx, "User:writer", api.ACL{
 		Permission: api.PermissionWrite, Pattern: "transaction:hidden-*",
 	}))
-	producer := c.kafka("writer", kgo.TransactionalID("hidden-1"))
+	producer := c.Kafka("writer", kgo.TransactionalID("hidden-1"))
 	for _, how := range []kgo.TransactionEndTry{kgo.TryCommit, kgo.TryCommit, kgo.TryAbort} {
 		beginWithRecords(t, producer, "mine", 1)
 		require.NoError(t, producer.EndTransaction(ctx, how))
 	}
 	beginWithRecords(t, producer, "mine", 1)
 	for user, id := range map[string]string{"root": "hidden-1", "writer": "hidden-1", "reader": ""} {
-		st, err := connect(t, c.led.addr, c.as(user)).Status(ctx)
+		st, err := servertest.Connect(t, c.Led.Address, c.As(user)).Status(ctx)
 		require.NoError(t, err)
 		got := st.Transactions
 		require.NotNil(t, got.Oldest)
@@ -58,16 +59,16 @@ func TestStatusOfTransactions(t *testing.T) {
 		}
 		require.Equal(t, want, got, user)
 	}
-	a := newAPI(t, c.led.addr)
-	require.NotContains(t, a.as("reader").want(http.StatusOK, "GET /v1/cluster", ""), "hidden-1")
-	require.Contains(t, a.as("root").want(http.StatusOK, "GET /metrics", ""), "zue_open_transactions 1\n")
+	a := servertest.NewAPI(t, c.Led.Address)
+	require.NotContains(t, a.As("reader").Want(http.StatusOK, "GET /v1/cluster", ""), "hidden-1")
+	require.Contains(t, a.As("root").Want(http.StatusOK, "GET /metrics", ""), "zue_open_transactions 1\n")
 }
 
 func TestHTTPShowsOnlyCommittedRecords(t *testing.T) {
 	t.Parallel()
-	addr, _, _ := start(t, storage.Options{})
+	addr, _, _ := servertest.Start(t, storage.Options{})
 	shown := func(query string) (offsets []int) {
-		code, body := fetch(t, "http://"+addr+"/v1/topics/default/records?"+query)
+		code, body := servertest.Get(t, "http://"+addr+"/v1/topics/default/records?"+query)
 		require.Equal(t, http.StatusOK, code, body)
 		var got struct{ Records []struct{ Offset int } }
 		require.NoError(t, json.Unmarshal([]byte(body), &got))
@@ -76,7 +77,7 @@ func TestHTTPShowsOnlyCommittedRecords(t *testing.T) {
 		}
 		return offsets
 	}
-	producer := kafkaClient(t, addr, kgo.TransactionalID("page"))
+	producer := servertest.KafkaClient(t, addr, kgo.TransactionalID("page"))
 	transact := func(n int, how kgo.TransactionEndTry) {
 		beginWithRecords(t, producer, "default", n)
 		require.NoError(t, producer.EndTransaction(t.Context(), how))
@@ -95,7 +96,7 @@ func TestHTTPShowsOnlyCommittedRecords(t *testing.T) {
 	} {
 		require.Equal(t, want, shown(query), query)
 	}
-	_, body := fetch(t, "http://"+addr+"/v1/topics?search=default")
+	_, body := servertest.Get(t, "http://"+addr+"/v1/topics?search=default")
 	require.Contains(t, body, `"records":3000,`)
 }
 
@@ -103,16 +104,17 @@ func TestHTTPShowsOnlyCommittedRecords(t *testing.T) {
 func TestTailsDuringTransactions(t *testing.T) {
 	t.Parallel()
 	const producers, rounds, partitions = 4, 40, 3
-	c := startCluster(t, 3)
+	c := servertest.StartCluster(t, 3)
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	stalled := time.AfterFunc(patience, cancel)
+	stalled := time.AfterFunc(servertest.Patience, cancel)
 	defer stalled.Stop()
-	require.NoError(t, connect(t, c.leader().addr, client.Options{}).CreateTopics(ctx, partitions, "orders"))
+	require.NoError(t,
+		servertest.Connect(t, c.Leader().Address, client.Options{}).CreateTopics(ctx, partitions, "orders"))
 	var tasks sync.WaitGroup
 	defer tasks.Wait()
-	for i, n := range c.nodes {
-		reader := connect(t, n.addr, client.Options{})
+	for i, n := range c.Nodes {
+		reader := servertest.Connect(t, n.Address, client.Options{})
 		orders, err := reader.Topic(ctx, "orders")
 		require.NoError(t, err)
 		o := client.TailOptions{MaxBytes: 1 << (9 * i)}
@@ -124,14 +126,14 @@ func TestTailsDuringTransactions(t *testing.T) {
 					assert.Equal(t, "commit: true", string(r.Value))
 					assert.False(t, seen[string(r.Key)])
 					seen[string(r.Key)] = true
-					stalled.Reset(patience)
+					stalled.Reset(servertest.Patience)
 				}
 				assert.NoError(t, tail.Err())
 			})
 		}
 	}
 	for id := range producers {
-		producer := kafkaClient(t, c.leader().addr, kgo.TransactionalID(fmt.Sprint(id)),
+		producer := servertest.KafkaClient(t, c.Leader().Address, kgo.TransactionalID(fmt.Sprint(id)),
 			kgo.RecordPartitioner(kgo.ManualPartitioner()))
 		tasks.Go(func() {
 			for round := range rounds {

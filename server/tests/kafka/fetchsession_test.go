@@ -1,4 +1,4 @@
-package server
+package kafka_test
 
 import (
 	"fmt"
@@ -12,6 +12,7 @@ import (
 
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/limit"
+	"github.com/zue-log/zue/server/internal/servertest"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/tests/harness"
 )
@@ -21,7 +22,7 @@ import (
 func TestFetchSessionLimit(t *testing.T) {
 	t.Parallel()
 	var sessions *limit.Quota
-	addr, s, _ := start(t, storage.Options{}, func(o *broker.Options) {
+	addr, s, _ := servertest.Start(t, storage.Options{}, func(o *broker.Options) {
 		sessions = limit.NewQuota(20*128, &o.Limits.Reached.Sessions) // an owner gets 15 partitions
 		o.Limits.Sessions = sessions
 	})
@@ -30,9 +31,9 @@ func TestFetchSessionLimit(t *testing.T) {
 		for p := range partitions {
 			r.Topics[0].Partitions = append(r.Topics[0].Partitions, kmsg.FetchRequestTopicPartition{Partition: p})
 		}
-		return askKafka[*kmsg.FetchResponse](t, c, r)
+		return servertest.AskKafka[*kmsg.FetchResponse](t, c, r)
 	}
-	first, second := dial(t, addr), dial(t, addr)
+	first, second := servertest.Dial(t, addr), servertest.Dial(t, addr)
 	require.NotZero(t, fetch(first, 0, 0, 10).SessionID)
 	refused := fetch(second, 0, 0, 10)
 	require.Zero(t, refused.SessionID)
@@ -41,36 +42,36 @@ func TestFetchSessionLimit(t *testing.T) {
 	small := fetch(second, 0, 0, 5).SessionID
 	require.NotZero(t, small)
 	require.Equal(t, kerr.FetchSessionIDNotFound.Code, fetch(second, small, 1, 6).ErrorCode, "the session cannot grow")
-	require.EqualValues(t, 2, s.reached("fetch_sessions"))
+	require.EqualValues(t, 2, s.Reached("fetch_sessions"))
 
 	require.NoError(t, first.Close())
 	require.Eventually(t, func() bool { return sessions.Taken() == 0 }, harness.Timeout, harness.Timeout/6000)
 
 	repeated := &kmsg.FetchRequest{Topics: []kmsg.FetchRequestTopic{{Partitions: make([]kmsg.FetchRequestTopicPartition, 100)}}}
-	require.Zero(t, askKafka[*kmsg.FetchResponse](t, second, repeated).SessionID,
+	require.Zero(t, servertest.AskKafka[*kmsg.FetchResponse](t, second, repeated).SessionID,
 		"a session pays for its spare capacity")
 }
 
 // After a change of leader, a session's fetch is fenced, and its response names the new leader.
 func TestFetchNamesNewLeader(t *testing.T) {
 	t.Parallel()
-	k := startCluster(t, 3)
-	old := k.leader()
-	follower := k.nodes[slices.IndexFunc(k.nodes, func(n *testNode) bool { return n != old })]
-	c := dial(t, follower.addr)
+	k := servertest.StartCluster(t, 3)
+	old := k.Leader()
+	follower := k.Nodes[slices.IndexFunc(k.Nodes, func(n *servertest.Node) bool { return n != old })]
+	c := servertest.Dial(t, follower.Address)
 	describe := func() *kmsg.MetadataResponse {
-		return askKafka[*kmsg.MetadataResponse](t, c,
+		return servertest.AskKafka[*kmsg.MetadataResponse](t, c,
 			&kmsg.MetadataRequest{Topics: []kmsg.MetadataRequestTopic{{Topic: new("default")}}})
 	}
 	before := describe().Topics[0]
 	r := &kmsg.FetchRequest{Version: 16, Topics: []kmsg.FetchRequestTopic{{TopicID: before.TopicID, Partitions: []kmsg.FetchRequestTopicPartition{
 		{CurrentLeaderEpoch: before.Partitions[0].LeaderEpoch, LastFetchedEpoch: -1},
 	}}}}
-	r = &kmsg.FetchRequest{Version: 16, SessionID: askKafka[*kmsg.FetchResponse](t, c, r).SessionID}
-	old.stop()
-	k.eventually("a fenced fetch", func() error {
+	r = &kmsg.FetchRequest{Version: 16, SessionID: servertest.AskKafka[*kmsg.FetchResponse](t, c, r).SessionID}
+	old.Shutdown()
+	k.Eventually("a fenced fetch", func() error {
 		r.SessionEpoch++
-		now, a := describe(), askKafka[*kmsg.FetchResponse](t, c, r)
+		now, a := describe(), servertest.AskKafka[*kmsg.FetchResponse](t, c, r)
 		require.Zero(t, a.ErrorCode)
 		if len(a.Topics) == 0 || len(a.Brokers) == 0 {
 			return fmt.Errorf("%+v", a)
@@ -80,7 +81,7 @@ func TestFetchNamesNewLeader(t *testing.T) {
 			return fmt.Errorf("%+v", p)
 		}
 		require.Equal(t, leader.Leader, a.Brokers[0].NodeID)
-		require.Equal(t, k.nodes[leader.Leader-1].addr, fmt.Sprintf("%s:%d", a.Brokers[0].Host, a.Brokers[0].Port))
+		require.Equal(t, k.Nodes[leader.Leader-1].Address, fmt.Sprintf("%s:%d", a.Brokers[0].Host, a.Brokers[0].Port))
 		return nil
 	})
 }

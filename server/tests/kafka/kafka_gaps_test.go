@@ -1,4 +1,4 @@
-package server
+package kafka_test
 
 import (
 	"context"
@@ -12,7 +12,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/server"
 	"github.com/zue-log/zue/server/internal/broker"
+	"github.com/zue-log/zue/server/internal/servertest"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 	"github.com/zue-log/zue/storage/bucket"
@@ -27,14 +29,15 @@ func importGaps(t *testing.T, c *client.Client) []string {
 	require.NoError(t, err)
 	body, err = batch.Compress(nil, body, batch.CodecGzip)
 	require.NoError(t, err)
-	inBatch := beginImport(t, c, "in-batch", nil)
-	afterBatch := beginImport(t, c, "after-batch", nil)
-	empty := beginImport(t, c, "empty", nil)
-	long := beginImport(t, c, "long", nil)
-	gap := withBody(afterBatch, 9, batch.Empty())
+	inBatch := servertest.BeginImport(t, c, "in-batch", nil)
+	afterBatch := servertest.BeginImport(t, c, "after-batch", nil)
+	empty := servertest.BeginImport(t, c, "empty", nil)
+	long := servertest.BeginImport(t, c, "long", nil)
+	gap := servertest.ImportBatch(afterBatch, 9, batch.Empty())
 	gap.EndOffset = 4
-	require.NoError(t, c.Import(t.Context(), withBody(inBatch, 0, body), withBody(afterBatch, 0, body), gap,
-		withBody(empty, 9, batch.Empty()), withBody(long, 9_999_999_999, batch.Empty())))
+	require.NoError(t, c.Import(t.Context(), servertest.ImportBatch(inBatch, 0, body),
+		servertest.ImportBatch(afterBatch, 0, body), gap,
+		servertest.ImportBatch(empty, 9, batch.Empty()), servertest.ImportBatch(long, 9_999_999_999, batch.Empty())))
 	return []string{"in-batch", "after-batch", "empty", "long"}
 }
 
@@ -42,7 +45,7 @@ func importGaps(t *testing.T, c *client.Client) []string {
 func gapFetch(version int16, topic string, offset int64, maxBytes int32) *kmsg.FetchRequest {
 	p := kmsg.NewFetchRequestTopicPartition()
 	p.FetchOffset, p.PartitionMaxBytes = offset, maxBytes
-	r := idleFetch(0)
+	r := servertest.IdleFetch(0)
 	r.Version, r.MaxBytes = version, maxBytes
 	r.Topics[0] = kmsg.FetchRequestTopic{Topic: topic, Partitions: []kmsg.FetchRequestTopicPartition{p}}
 	return r
@@ -74,20 +77,20 @@ func describeBatches(t *testing.T, response *kmsg.FetchResponse) string {
 // docs/internals/gaps.md says why clients need exactly these batches.
 func TestBatchesAtAGap(t *testing.T) {
 	t.Parallel()
-	o := MemberOptions{Dir: t.TempDir(), Listener: harness.Listen(t).(Listener)}
+	o := server.MemberOptions{Dir: t.TempDir(), Listener: harness.Listen(t).(server.Listener)}
 	o.Backup.Bucket = bucket.Dir{Path: t.TempDir()}
 	o.Deadlines.Min = time.Second
-	m, err := StartMember(o)
+	m, err := server.StartMember(o)
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, m.Stop(context.Background())) })
 	addr := m.Addr().String()
-	c := connect(t, addr, client.Options{})
+	c := servertest.Connect(t, addr, client.Options{})
 	topics := importGaps(t, c)
 	t.Run("local", func(t *testing.T) { checkBatchesAtAGap(t, addr) })
 
 	tiering := client.Settings{"remote.storage.enable": "true", "local.retention.ms": "0", "segment.ms": "1000"}
 	require.NoError(t, c.AlterTopics(t.Context(), tiering, topics...))
-	system := m.instance().broker.System()
+	system := servertest.InstanceOf(m).Broker.System()
 	for _, topic := range topics[:2] { // those with records
 		harness.AwaitCount(t, "tiered offsets", 4, func() uint64 {
 			start, _ := system.LocalLogStartOffset(broker.Named(topic, 0))
@@ -98,11 +101,11 @@ func TestBatchesAtAGap(t *testing.T) {
 }
 
 func checkBatchesAtAGap(t *testing.T, addr string) {
-	conn := dial(t, addr)
+	conn := servertest.Dial(t, addr)
 	// fetch repeats a request while the response is empty, as it is during a slow download from the bucket.
 	fetch := func(r *kmsg.FetchRequest) (batches string) {
 		harness.Eventually(t, "batches", func() error {
-			if batches = describeBatches(t, askKafka[*kmsg.FetchResponse](t, conn, r)); batches == "[]" {
+			if batches = describeBatches(t, servertest.AskKafka[*kmsg.FetchResponse](t, conn, r)); batches == "[]" {
 				return fmt.Errorf("none for %+v", r)
 			}
 			return nil
@@ -146,14 +149,14 @@ func checkBatchesAtAGap(t *testing.T, addr string) {
 // A client that does not pass a gap at once must not spin, and its session must get the marker again.
 func TestOldFetchWaitsAtAGap(t *testing.T) {
 	t.Parallel()
-	addr, _, _ := start(t, storage.Options{})
-	importGaps(t, connect(t, addr, client.Options{}))
-	conn := dial(t, addr)
+	addr, _, _ := servertest.Start(t, storage.Options{})
+	importGaps(t, servertest.Connect(t, addr, client.Options{}))
+	conn := servertest.Dial(t, addr)
 	r := gapFetch(10, "after-batch", 2, 1<<20)
 	r.MaxWaitMillis = 100
 	for range 2 {
 		began := time.Now()
-		response := askKafka[*kmsg.FetchResponse](t, conn, r)
+		response := servertest.AskKafka[*kmsg.FetchResponse](t, conn, r)
 		require.GreaterOrEqual(t, time.Since(began), 50*time.Millisecond) // a slow machine only adds to it
 		require.Equal(t, "[marker 1..9]", describeBatches(t, response))
 		r.SessionID, r.SessionEpoch, r.Topics = response.SessionID, 1, nil
@@ -163,9 +166,9 @@ func TestOldFetchWaitsAtAGap(t *testing.T) {
 // Many clients commit the offset after their last record. If only a gap follows, the group must not seem stalled.
 func TestGapIsNoLag(t *testing.T) {
 	t.Parallel()
-	addr, s, _ := start(t, storage.Options{})
-	importGaps(t, connect(t, addr, client.Options{}))
-	admin := kadm.NewClient(kafkaClient(t, addr))
+	addr, s, _ := servertest.Start(t, storage.Options{})
+	importGaps(t, servertest.Connect(t, addr, client.Options{}))
+	admin := kadm.NewClient(servertest.KafkaClient(t, addr))
 	for group, next := range map[string]int64{"finished": 2, "behind": 1} {
 		var offsets kadm.Offsets
 		offsets.AddOffset("in-batch", 0, next, -1)
@@ -173,7 +176,7 @@ func TestGapIsNoLag(t *testing.T) {
 		require.NoError(t, admin.CommitAllOffsets(t.Context(), group, offsets))
 	}
 	lags := map[string]uint64{}
-	for _, l := range lagsOf(s.groups) {
+	for _, l := range servertest.LagsOf(s.Groups) {
 		lags[l.Group+" "+l.Topic] = l.Lag
 	}
 	require.Equal(t, map[string]uint64{"finished in-batch": 0, "finished after-batch": 0, "behind in-batch": 3, "behind after-batch": 9}, lags)

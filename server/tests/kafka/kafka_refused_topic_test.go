@@ -1,4 +1,4 @@
-package server
+package kafka_test
 
 import (
 	"testing"
@@ -7,15 +7,17 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/zue-log/zue/server/internal/servertest"
 )
 
 // MirrorMaker only logs that it could not create a topic, and begins to produce to it.
 func TestRefusedTopicIsNotCreatedAutomatically(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 3)
-	c.whole(0)
-	led := c.leader()
-	kafka := kafkaClient(t, led.addr)
+	c := servertest.StartCluster(t, 3)
+	c.AwaitWhole(0)
+	led := c.Leader()
+	kafka := servertest.KafkaClient(t, led.Address)
 	admin := kadm.NewClient(kafka)
 	// use asks a follower for topics as a producer does, and returns the error of each.
 	use := func(names ...string) (errs []error) {
@@ -24,7 +26,7 @@ func TestRefusedTopicIsNotCreatedAutomatically(t *testing.T) {
 		for _, name := range names {
 			r.Topics = append(r.Topics, kmsg.MetadataRequestTopic{Topic: &name})
 		}
-		response, err := r.RequestWith(t.Context(), kafka.Broker(int(c.followers(led)[0].id)))
+		response, err := r.RequestWith(t.Context(), kafka.Broker(int(c.Followers(led)[0].ID)))
 		require.NoError(t, err)
 		for _, topic := range response.Topics {
 			errs = append(errs, kerr.ErrorForCode(topic.ErrorCode))

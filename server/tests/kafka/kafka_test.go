@@ -1,8 +1,7 @@
-package server
+package kafka_test
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"encoding/binary"
 	"io"
@@ -17,33 +16,26 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
-	"github.com/twmb/franz-go/pkg/kversion"
 
 	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/server"
 	"github.com/zue-log/zue/server/internal/kafka"
+	"github.com/zue-log/zue/server/internal/servertest"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 	"github.com/zue-log/zue/tests/harness"
 )
 
-func kafkaClient(t testing.TB, addr string, opts ...kgo.Opt) *kgo.Client {
-	t.Helper()
-	c, err := kgo.NewClient(append([]kgo.Opt{kgo.SeedBrokers(addr), byName(), kgo.AllowAutoTopicCreation(), kgo.DefaultProduceTopic("orders")}, opts...)...)
-	require.NoError(t, err)
-	t.Cleanup(c.Close)
-	return c
-}
-
 // Kafka's clients and others share topics.
 func TestKafka(t *testing.T) {
 	t.Parallel()
-	addr, _, _ := start(t, storage.Options{})
-	own := newPeer(t, addr)
+	addr, _, _ := servertest.Start(t, storage.Options{})
+	own := servertest.NewPeer(t, addr)
 	for range 50 { // entries without tables
-		own.append("own")
+		own.Append("own")
 	}
 	at := time.Now().Truncate(time.Millisecond)
-	c := kafkaClient(t, addr)
+	c := servertest.KafkaClient(t, addr)
 	var records []*kgo.Record
 	for _, topic := range []string{"orders", "default"} {
 		for range 10 {
@@ -59,7 +51,7 @@ func TestKafka(t *testing.T) {
 	require.NoError(t, c.ProduceSync(t.Context(), records...).FirstErr())
 	require.EqualValues(t, 59, records[19].Offset)
 
-	r := kafkaClient(t, addr, kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{
+	r := servertest.KafkaClient(t, addr, kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{
 		"orders": {0: kgo.NewOffset().At(3)}, "default": {0: kgo.NewOffset().AtStart()},
 	}))
 	found := map[string][]*kgo.Record{}
@@ -79,67 +71,23 @@ func TestKafka(t *testing.T) {
 	require.Equal(t, at, last.Timestamp)
 }
 
-// lastByName has the last versions with the fields that these tests fill in: the names of topics, and a single group.
-var lastByName = map[kmsg.Key]int16{
-	kmsg.Produce: 12, kmsg.Fetch: 12, kmsg.OffsetCommit: 9, kmsg.OffsetFetch: 7, kmsg.FindCoordinator: 3,
-}
-
-// byName keeps a client at the versions of lastByName.
-func byName() kgo.Opt {
-	versions := kversion.Stable()
-	for _, api := range kafka.Versions() {
-		versions.SetMaxKeyVersion(api.ApiKey, cmp.Or(lastByName[kmsg.Key(api.ApiKey)], api.MaxVersion))
-	}
-	return kgo.MaxVersions(versions)
-}
-
-// produceRequest returns a request with a batch for each partition of a topic.
-func produceRequest(topic string, batches ...[]byte) *kmsg.ProduceRequest {
-	r := kmsg.NewPtrProduceRequest()
-	r.Acks, r.TimeoutMillis = -1, 1000
-	in := kmsg.NewProduceRequestTopic()
-	in.Topic = topic
-	for i, body := range batches {
-		p := kmsg.NewProduceRequestTopicPartition()
-		p.Partition, p.Records = int32(i), append(batch.AppendFrame(nil, 0, batch.Checksum(body), len(body)), body...)
-		in.Partitions = append(in.Partitions, p)
-	}
-	r.Topics = append(r.Topics, in)
-	return r
-}
-
-func producedBy(t *testing.T, id int64, sequence int32) []byte {
-	body := batch.Append(nil, []storage.Record{{Value: []byte("v")}}, 1)
-	require.NoError(t, batch.SetProducer(body, id, 0, sequence))
-	return body
-}
-
-// responses returns the offsets and the errors in the response to a produce request.
-func responses(t *testing.T, c *kgo.Client, r *kmsg.ProduceRequest) (offsets []int64, errs []error) {
-	a, err := r.RequestWith(t.Context(), c)
-	require.NoError(t, err)
-	for _, p := range a.Topics[0].Partitions {
-		offsets, errs = append(offsets, p.BaseOffset), append(errs, kerr.ErrorForCode(p.ErrorCode))
-	}
-	return offsets, errs
-}
-
 // A client may send a batch again together with a new one for another partition.
 func TestKafkaRetries(t *testing.T) {
 	t.Parallel()
-	addr, _, _ := start(t, storage.Options{})
-	newPeer(t, addr).create("orders", 3)
-	c := kafkaClient(t, addr)
+	addr, _, _ := servertest.Start(t, storage.Options{})
+	servertest.NewPeer(t, addr).Create("orders", 3)
+	c := servertest.KafkaClient(t, addr)
 	id, err := kmsg.NewPtrInitProducerIDRequest().RequestWith(t.Context(), c)
 	require.NoError(t, err)
 	require.NoError(t, kerr.ErrorForCode(id.ErrorCode))
-	first := producedBy(t, id.ProducerID, 0)
-	offsets, errs := responses(t, c, produceRequest("orders", first))
+	first := servertest.ProducedBy(t, id.ProducerID, 0)
+	offsets, errs := servertest.ProduceResults(t, c, servertest.ProduceRequest("orders", first))
 	require.Equal(t, []int64{0}, offsets)
 	require.Equal(t, []error{nil}, errs)
 	// A repeated batch, a new one, one after a gap, and one for a partition that does not exist.
 	for range 2 {
-		offsets, errs = responses(t, c, produceRequest("orders", first, first, producedBy(t, id.ProducerID, 7), first))
+		offsets, errs = servertest.ProduceResults(t, c,
+			servertest.ProduceRequest("orders", first, first, servertest.ProducedBy(t, id.ProducerID, 7), first))
 		require.Equal(t, []int64{0, 0}, offsets[:2])
 		require.Equal(t, []error{nil, nil, kerr.OutOfOrderSequenceNumber, kerr.UnknownTopicOrPartition}, errs)
 	}
@@ -147,9 +95,9 @@ func TestKafkaRetries(t *testing.T) {
 
 func TestKafkaRefusals(t *testing.T) {
 	t.Parallel()
-	addr, _, _ := start(t, storage.Options{})
-	newPeer(t, addr).create("orders", 1)
-	c := kafkaClient(t, addr)
+	addr, _, _ := servertest.Start(t, storage.Options{})
+	servertest.NewPeer(t, addr).Create("orders", 1)
+	c := servertest.KafkaClient(t, addr)
 	body := batch.Append(nil, []storage.Record{{Value: []byte("v")}}, 1)
 	for _, refused := range []struct {
 		change func(*kmsg.ProduceRequest)
@@ -162,12 +110,12 @@ func TestKafkaRefusals(t *testing.T) {
 		{func(r *kmsg.ProduceRequest) { r.Topics[0].Topic = "none" }, kerr.UnknownTopicOrPartition},
 		{func(r *kmsg.ProduceRequest) { r.Topics[0].Partitions[0].Partition = -1 }, kerr.UnknownTopicOrPartition},
 	} {
-		r := produceRequest("orders", body)
+		r := servertest.ProduceRequest("orders", body)
 		refused.change(r)
-		_, errs := responses(t, c, r)
+		_, errs := servertest.ProduceResults(t, c, r)
 		require.Equal(t, []error{refused.err}, errs)
 	}
-	offsets, errs := responses(t, c, produceRequest("orders", body))
+	offsets, errs := servertest.ProduceResults(t, c, servertest.ProduceRequest("orders", body))
 	require.Equal(t, []error{nil}, errs)
 	require.Equal(t, []int64{0}, offsets)
 }
@@ -175,8 +123,8 @@ func TestKafkaRefusals(t *testing.T) {
 // A client of a newer version learns which versions it can use.
 func TestKafkaVersions(t *testing.T) {
 	t.Parallel()
-	addr, _, _ := start(t, storage.Options{})
-	c := dial(t, addr)
+	addr, _, _ := servertest.Start(t, storage.Options{})
+	c := servertest.Dial(t, addr)
 	request := []byte{0, 0, 0, 10, 0, 18, 0, 99, 0, 0, 0, 7, 255, 255}
 	_, err := c.Write(request)
 	require.NoError(t, err)
@@ -190,14 +138,14 @@ func TestKafkaVersions(t *testing.T) {
 	a := kmsg.NewPtrApiVersionsResponse()
 	require.NoError(t, a.ReadFrom(response[4:]))
 	require.Equal(t, kerr.UnsupportedVersion.Code, a.ErrorCode)
-	require.Equal(t, []kmsg.ApiVersionsResponseApiKey{versionsOf(new(kmsg.ApiVersionsRequest))}, a.ApiKeys)
+	require.Equal(t, []kmsg.ApiVersionsResponseApiKey{servertest.VersionsOf(new(kmsg.ApiVersionsRequest))}, a.ApiKeys)
 }
 
 // FuzzKafka sends bytes after the header of each type of request. The server must survive.
 func FuzzKafka(f *testing.F) {
-	addr, _, _ := start(f, storage.Options{Sync: storage.SyncNever()})
+	addr, _, _ := servertest.Start(f, storage.Options{Sync: storage.SyncNever()})
 	add := func(r kmsg.Request) {
-		api := versionsOf(r)
+		api := servertest.VersionsOf(r)
 		for _, version := range []int16{api.MinVersion, api.MaxVersion} {
 			var tags []byte // of the header
 			if r.SetVersion(version); r.IsFlexible() {
@@ -206,7 +154,7 @@ func FuzzKafka(f *testing.F) {
 			f.Add(uint8(r.Key()), uint8(version), r.AppendTo(tags))
 		}
 	}
-	add(produceRequest("default", batch.Append(nil, []storage.Record{{Value: []byte("v")}}, 1)))
+	add(servertest.ProduceRequest("default", batch.Append(nil, []storage.Record{{Value: []byte("v")}}, 1)))
 	for _, api := range kafka.Versions() {
 		r := kmsg.RequestForKey(api.ApiKey)
 		add(r)
@@ -216,7 +164,7 @@ func FuzzKafka(f *testing.F) {
 		}
 	}
 	f.Fuzz(func(t *testing.T, key, version uint8, body []byte) {
-		c := dial(t, addr)
+		c := servertest.Dial(t, addr)
 		request := binary.BigEndian.AppendUint32(nil, uint32(10+len(body)))
 		request = append(request, 0, key, 0, version, 0, 0, 0, 7, 255, 255)
 		_, err := c.Write(append(request, body...))
@@ -252,9 +200,10 @@ func populate(v reflect.Value) {
 // Clients combine batches of up to 100 MiB.
 func TestKafkaLargeRequest(t *testing.T) {
 	t.Parallel()
-	addr, _, log := start(t, storage.Options{Sync: storage.SyncNever()})
-	newPeer(t, addr).create("orders", 120)
-	c := kafkaClient(t, addr, kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerBatchMaxBytes(1_000_000),
+	addr, _, log := servertest.Start(t, storage.Options{Sync: storage.SyncNever()})
+	servertest.NewPeer(t, addr).Create("orders", 120)
+	c := servertest.KafkaClient(t, addr, kgo.RecordPartitioner(kgo.ManualPartitioner()),
+		kgo.ProducerBatchMaxBytes(1_000_000),
 		kgo.ProducerBatchCompression(kgo.NoCompression()))
 	var records []*kgo.Record
 	for i := range 120 {
@@ -264,42 +213,29 @@ func TestKafkaLargeRequest(t *testing.T) {
 	require.Less(t, log.Metrics().LastIndex, uint64(90), "several batches share an entry")
 
 	tooLarge := batch.Append(nil, []storage.Record{{Value: make([]byte, 11<<20)}}, 1)
-	_, errs := responses(t, c, produceRequest("orders", tooLarge))
+	_, errs := servertest.ProduceResults(t, c, servertest.ProduceRequest("orders", tooLarge))
 	require.Equal(t, []error{kerr.MessageTooLarge}, errs)
-}
-
-// sendKafka writes a request to a connection.
-func sendKafka(t testing.TB, c io.Writer, r kmsg.Request) {
-	t.Helper()
-	body := binary.BigEndian.AppendUint16(nil, uint16(r.Key()))
-	body = append(binary.BigEndian.AppendUint16(body, uint16(r.GetVersion())), 0, 0, 0, 1, 255, 255)
-	if r.IsFlexible() {
-		body = append(body, 0)
-	}
-	body = r.AppendTo(body)
-	_, err := c.Write(append(binary.BigEndian.AppendUint32(nil, uint32(len(body))), body...))
-	require.NoError(t, err)
 }
 
 // A client that wants no responses learns from the end of the connection that its records were refused.
 func TestKafkaRefusalWithoutResponse(t *testing.T) {
 	t.Parallel()
-	k := startCluster(t, 3)
-	led := k.leader()
-	led.dial().create("orders", 1)
-	follower := k.followers(led)[0]
-	k.eventually("the follower has the topic", func() error {
-		system := follower.current.broker.System()
+	k := servertest.StartCluster(t, 3)
+	led := k.Leader()
+	led.Dial().Create("orders", 1)
+	follower := k.Followers(led)[0]
+	k.Eventually("the follower has the topic", func() error {
+		system := follower.Instance().Broker.System()
 		_, err := system.Topic("orders")
 		return err
 	})
 	body := batch.Append(nil, []storage.Record{{Value: []byte("v")}}, 1)
 	for _, topic := range []string{"orders", "none"} {
-		c := dial(t, follower.addr)
-		r := produceRequest(topic, body)
+		c := servertest.Dial(t, follower.Address)
+		r := servertest.ProduceRequest(topic, body)
 		r.SetVersion(7)
 		r.Acks = 0
-		sendKafka(t, c, r)
+		servertest.SendKafka(t, c, r)
 		_, err := c.Read(make([]byte, 1))
 		require.ErrorIs(t, err, io.EOF)
 	}
@@ -308,12 +244,12 @@ func TestKafkaRefusalWithoutResponse(t *testing.T) {
 // A batch that is longer than the client's limit comes alone, also after partitions without records.
 func TestKafkaSmallLimit(t *testing.T) {
 	t.Parallel()
-	addr, _, _ := start(t, storage.Options{})
-	newPeer(t, addr).create("orders", 2)
-	c := kafkaClient(t, addr, kgo.RecordPartitioner(kgo.ManualPartitioner()),
+	addr, _, _ := servertest.Start(t, storage.Options{})
+	servertest.NewPeer(t, addr).Create("orders", 2)
+	c := servertest.KafkaClient(t, addr, kgo.RecordPartitioner(kgo.ManualPartitioner()),
 		kgo.ProducerBatchCompression(kgo.NoCompression()))
 	require.NoError(t, c.ProduceSync(t.Context(), &kgo.Record{Partition: 1, Value: make([]byte, 5000)}).FirstErr())
-	r := kafkaClient(t, addr, kgo.FetchMaxBytes(1000), kgo.FetchMaxPartitionBytes(1000),
+	r := servertest.KafkaClient(t, addr, kgo.FetchMaxBytes(1000), kgo.FetchMaxPartitionBytes(1000),
 		kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{"orders": {0: kgo.NewOffset(), 1: kgo.NewOffset().AtStart()}}))
 	require.Len(t, r.PollFetches(t.Context()).Records(), 1)
 }
@@ -322,8 +258,8 @@ func TestKafkaSmallLimit(t *testing.T) {
 // it.
 func TestKafkaInternalTopic(t *testing.T) {
 	t.Parallel()
-	addr, _, _ := start(t, storage.Options{})
-	c := kafkaClient(t, addr)
+	addr, _, _ := servertest.Start(t, storage.Options{})
+	c := servertest.KafkaClient(t, addr)
 	m := kmsg.NewPtrMetadataRequest()
 	m.AllowAutoTopicCreation = true
 	for range 3 { // repeated names are answered once
@@ -336,8 +272,8 @@ func TestKafkaInternalTopic(t *testing.T) {
 	require.Len(t, a.Topics, 1)
 	require.Zero(t, a.Topics[0].ErrorCode)
 	require.True(t, a.Topics[0].IsInternal)
-	_, errs := responses(t, c,
-		produceRequest(wire.OffsetsTopic, batch.Append(nil, []storage.Record{{Value: []byte("v")}}, 1)))
+	_, errs := servertest.ProduceResults(t, c,
+		servertest.ProduceRequest(wire.OffsetsTopic, batch.Append(nil, []storage.Record{{Value: []byte("v")}}, 1)))
 	require.Equal(t, []error{kerr.InvalidTopicException}, errs)
 
 	r := kmsg.NewPtrOffsetCommitRequest()
@@ -354,12 +290,12 @@ func TestKafkaInternalTopic(t *testing.T) {
 // Requests are answered in order, however the network splits them, also around a fetch that waits.
 func TestKafkaSplitRequests(t *testing.T) {
 	t.Parallel()
-	addr, _, _ := start(t, storage.Options{})
+	addr, _, _ := servertest.Start(t, storage.Options{})
 	var stream []byte
 	const requests = 12
 	for i := range int32(requests) {
 		r := []kmsg.Request{
-			idleFetch(time.Millisecond),
+			servertest.IdleFetch(time.Millisecond),
 			&kmsg.ApiVersionsRequest{},
 			&kmsg.OffsetCommitRequest{Version: 7, Group: strings.Repeat("g", 20*int(i)), Generation: -1, Topics: []kmsg.OffsetCommitRequestTopic{
 				{Topic: "default", Partitions: []kmsg.OffsetCommitRequestTopicPartition{{}}},
@@ -368,7 +304,7 @@ func TestKafkaSplitRequests(t *testing.T) {
 		stream = append(stream, new(kmsg.RequestFormatter).AppendRequest(nil, r, i)...)
 	}
 	for _, chunk := range []int{1, 3, 128 - 1, 128 + 1, len(stream)} {
-		c := dial(t, addr)
+		c := servertest.Dial(t, addr)
 		for b := range slices.Chunk(stream, chunk) {
 			_, err := c.Write(b)
 			require.NoError(t, err)
@@ -383,20 +319,14 @@ func TestKafkaSplitRequests(t *testing.T) {
 	}
 }
 
-// idleFetch returns a request that waits for the first record of the topic "default".
-func idleFetch(wait time.Duration) *kmsg.FetchRequest {
-	return &kmsg.FetchRequest{Version: 4, MaxWaitMillis: int32(wait.Milliseconds()), MinBytes: 1, Topics: []kmsg.FetchRequestTopic{
-		{Topic: "default", Partitions: []kmsg.FetchRequestTopicPartition{{}}},
-	}}
-}
-
 // A consumer that keeps asking does not keep the server from stopping.
 func TestKafkaShutdownWhilePolling(t *testing.T) {
 	t.Parallel()
-	l := harness.Listen(t).(Listener)
-	m := startSingle(t, l, t.TempDir(), storage.Options{})
-	c := dial(t, l.Addr().String())
-	requests := bytes.Repeat(new(kmsg.RequestFormatter).AppendRequest(nil, idleFetch(time.Millisecond), 1), 100)
+	l := harness.Listen(t).(server.Listener)
+	m := servertest.StartSingle(t, l, t.TempDir(), storage.Options{})
+	c := servertest.Dial(t, l.Addr().String())
+	requests := bytes.Repeat(new(kmsg.RequestFormatter).AppendRequest(nil, servertest.IdleFetch(time.Millisecond), 1),
+		100)
 	var client sync.WaitGroup
 	defer client.Wait()
 	defer c.Close()
@@ -408,7 +338,7 @@ func TestKafkaShutdownWhilePolling(t *testing.T) {
 	_, err := c.Read(make([]byte, 1))
 	require.NoError(t, err)
 	client.Go(func() { _, _ = io.Copy(io.Discard, c) })
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), servertest.Patience)
 	defer cancel()
 	require.NoError(t, m.Stop(ctx))
 	require.NoError(t, ctx.Err(), "Stop had to close the connection")

@@ -1,4 +1,4 @@
-package server
+package kafka_test
 
 import (
 	"fmt"
@@ -12,6 +12,7 @@ import (
 
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/server/internal/servertest"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 	"github.com/zue-log/zue/storage/vfs"
@@ -20,24 +21,24 @@ import (
 // Each node answers the requests about the cluster, also while another one is down.
 func TestKafkaDescribesCluster(t *testing.T) {
 	t.Parallel()
-	k := startCluster(t, 3)
-	led := k.leader()
-	p := led.dial()
-	partition := p.create("orders", 2)[0]
+	k := servertest.StartCluster(t, 3)
+	led := k.Leader()
+	p := led.Dial()
+	partition := p.Create("orders", 2)[0]
 	for range 2 {
-		p.appendTo(partition, strings.Repeat("a", 1000))
+		p.AppendTo(partition, strings.Repeat("a", 1000))
 	}
 	end := led.Status().EndOffset
-	k.whole(end)
-	ask := func(n *testNode, r kmsg.Request) kmsg.Response {
-		c := kafkaClient(t, n.addr)
+	k.AwaitWhole(end)
+	ask := func(n *servertest.Node, r kmsg.Request) kmsg.Response {
+		c := servertest.KafkaClient(t, n.Address)
 		defer c.Close()
 		a, err := c.SeedBrokers()[0].Request(t.Context(), r)
 		require.NoError(t, err)
 		return a
 	}
 	// check returns an error while n does not know yet which nodes are down.
-	check := func(n *testNode, down int32) error {
+	check := func(n *servertest.Node, down int32) error {
 		cluster := ask(n, &kmsg.DescribeClusterRequest{EndpointType: 1, IncludeFencedBrokers: true}).(*kmsg.DescribeClusterResponse)
 		require.Len(t, cluster.Brokers, 3)
 		for _, b := range cluster.Brokers {
@@ -60,28 +61,28 @@ func TestKafkaDescribesCluster(t *testing.T) {
 		require.Len(t, quorum.Nodes, 3)
 		return nil
 	}
-	size := func(n *testNode) int64 {
+	size := func(n *servertest.Node) int64 {
 		r := &kmsg.DescribeLogDirsRequest{Topics: []kmsg.DescribeLogDirsRequestTopic{{Topic: "orders", Partitions: []int32{0}}}}
 		dir := ask(n, r).(*kmsg.DescribeLogDirsResponse).Dirs[0]
-		require.Equal(t, n.dir, dir.Dir)
+		require.Equal(t, n.Dir, dir.Dir)
 		return dir.Topics[0].Partitions[0].Size
 	}
-	for _, n := range k.nodes {
-		k.eventually("all nodes", func() error { return check(n, 0) })
+	for _, n := range k.Nodes {
+		k.Eventually("all nodes", func() error { return check(n, 0) })
 		require.InDelta(t, 2100, size(n), 99)
 	}
 
-	gone, other := k.followers(led)[0], k.followers(led)[1]
+	gone, other := k.Followers(led)[0], k.Followers(led)[1]
 	down := int32(gone.Status().Cluster.Node)
-	gone.stop()
-	p.appendTo(partition, "a")
+	gone.Shutdown()
+	p.AppendTo(partition, "a")
 	end++
 	trimmed := ask(led, &kmsg.DeleteRecordsRequest{Topics: []kmsg.DeleteRecordsRequestTopic{
 		{Topic: "orders", Partitions: []kmsg.DeleteRecordsRequestTopicPartition{{Offset: 1}}},
 	}}).(*kmsg.DeleteRecordsResponse)
 	require.Zero(t, trimmed.Topics[0].Partitions[0].ErrorCode)
-	for _, n := range []*testNode{led, other} {
-		k.eventually("two nodes", func() error { return check(n, down) })
+	for _, n := range []*servertest.Node{led, other} {
+		k.Eventually("two nodes", func() error { return check(n, down) })
 		require.InDelta(t, 1150, size(n), 99)
 		elected := ask(n, &kmsg.ElectLeadersRequest{Topics: []kmsg.ElectLeadersRequestTopic{{Topic: "orders", Partitions: []int32{1}}}})
 		require.Equal(t, kerr.ElectionNotNeeded.Code,
@@ -102,9 +103,9 @@ func TestKafkaDescribesCluster(t *testing.T) {
 // pile up such scans, for which its user's joins would wait.
 func TestSizesForClientThatHasGone(t *testing.T) {
 	t.Parallel()
-	addr, s, _ := start(t, storage.Options{})
-	require.NoError(t, commitOffset(t, dial(t, addr), "g", 1))
-	caller := s.broker.System()
+	addr, s, _ := servertest.Start(t, storage.Options{})
+	require.NoError(t, servertest.CommitOffset(t, servertest.Dial(t, addr), "g", 1))
+	caller := s.Broker.System()
 	inventory, err := caller.Inventory(api.PermissionDescribe)
 	require.NoError(t, err)
 	compacted, _ := inventory.Topic(wire.OffsetsTopic)
@@ -121,17 +122,18 @@ func TestSizesForClientThatHasGone(t *testing.T) {
 func TestTrimsShareAnEntry(t *testing.T) {
 	t.Parallel()
 	const partitions, invalid = 100, 37
-	addr, _, log := start(t, storage.Options{FS: vfs.NewMem()})
-	c := dial(t, addr)
-	wideFetch(t, c, partitions)
-	askKafka[*kmsg.ProduceResponse](t, c, produceRequest("wide", batch.Append(nil, make([]storage.Record, 3), 1)))
+	addr, _, log := servertest.Start(t, storage.Options{FS: vfs.NewMem()})
+	c := servertest.Dial(t, addr)
+	servertest.WideFetch(t, c, partitions)
+	servertest.AskKafka[*kmsg.ProduceResponse](t, c,
+		servertest.ProduceRequest("wide", batch.Append(nil, make([]storage.Record, 3), 1)))
 	topic := kmsg.DeleteRecordsRequestTopic{Topic: "wide"}
 	for p := range int32(partitions) {
 		topic.Partitions = append(topic.Partitions, kmsg.DeleteRecordsRequestTopicPartition{Partition: p, Offset: -1})
 	}
 	topic.Partitions[invalid].Offset = 1000
 	before := log.LastPosition().Index
-	response := askKafka[*kmsg.DeleteRecordsResponse](t, c,
+	response := servertest.AskKafka[*kmsg.DeleteRecordsResponse](t, c,
 		&kmsg.DeleteRecordsRequest{Topics: []kmsg.DeleteRecordsRequestTopic{topic}})
 	require.Less(t, log.LastPosition().Index-before, uint64(partitions/4))
 	results := response.Topics[0].Partitions
@@ -147,18 +149,19 @@ func TestLogDirsOfLargeLog(t *testing.T) {
 	t.Parallel()
 	const batches = 1100
 	disk := vfs.NewMem()
-	addr, _, _ := start(t, storage.Options{
+	addr, _, _ := servertest.Start(t, storage.Options{
 		FS: disk, Sync: storage.SyncNever(), SegmentBytes: storage.MinSegmentBytes, MappedSegments: 1,
 	})
-	c := dial(t, addr)
-	wideFetch(t, c, 1)
+	c := servertest.Dial(t, addr)
+	servertest.WideFetch(t, c, 1)
 	body := batch.Append(nil, []storage.Record{{Value: make([]byte, 9000)}}, 1)
 	for range batches {
-		askKafka[*kmsg.ProduceResponse](t, c, produceRequest("wide", body))
+		servertest.AskKafka[*kmsg.ProduceResponse](t, c, servertest.ProduceRequest("wide", body))
 	}
-	askKafka[*kmsg.DeleteRecordsResponse](t, c, &kmsg.DeleteRecordsRequest{TimeoutMillis: 60_000, Topics: []kmsg.DeleteRecordsRequestTopic{
-		{Topic: "wide", Partitions: []kmsg.DeleteRecordsRequestTopicPartition{{Offset: 1}}},
-	}})
+	servertest.AskKafka[*kmsg.DeleteRecordsResponse](t, c, &kmsg.DeleteRecordsRequest{TimeoutMillis: 60_000,
+		Topics: []kmsg.DeleteRecordsRequestTopic{
+			{Topic: "wide", Partitions: []kmsg.DeleteRecordsRequestTopicPartition{{Offset: 1}}},
+		}})
 	disk.Inject(func(op vfs.Op, _ string) error {
 		if op == vfs.OpOpen {
 			return syscall.EMFILE
@@ -167,7 +170,7 @@ func TestLogDirsOfLargeLog(t *testing.T) {
 	})
 	defer disk.Inject(nil)
 	r := &kmsg.DescribeLogDirsRequest{Topics: []kmsg.DescribeLogDirsRequestTopic{{Topic: "wide", Partitions: []int32{0}}}}
-	dir := askKafka[*kmsg.DescribeLogDirsResponse](t, c, r).Dirs[0]
+	dir := servertest.AskKafka[*kmsg.DescribeLogDirsResponse](t, c, r).Dirs[0]
 	require.Zero(t, dir.ErrorCode)
 	require.InDelta(t, (batches-1)*len(body), dir.Topics[0].Partitions[0].Size, 10)
 }

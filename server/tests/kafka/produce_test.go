@@ -1,4 +1,4 @@
-package server
+package kafka_test
 
 import (
 	"encoding/binary"
@@ -9,6 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/zue-log/zue/server/internal/servertest"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 )
@@ -16,23 +17,23 @@ import (
 // Small requests share entries. They keep their order, also around large and refused ones.
 func TestKafkaRequestsShareEntries(t *testing.T) {
 	t.Parallel()
-	addr, _, log := start(t, storage.Options{})
-	newPeer(t, addr).create("orders", 1)
+	addr, _, log := servertest.Start(t, storage.Options{})
+	servertest.NewPeer(t, addr).Create("orders", 1)
 	const requests = 300
 	refused := func(i int) bool { return i%7 == 3 }
 	var stream []byte
 	for i := range requests {
 		body := batch.Append(nil, []storage.Record{{}}, 1)
 		if refused(i) {
-			body = producedBy(t, 1234, 0)
+			body = servertest.ProducedBy(t, 1234, 0)
 		} else if i%100 == 50 {
 			body = batch.Append(nil, []storage.Record{{Value: make([]byte, 50_000)}}, 1)
 		}
-		r := produceRequest("orders", body)
+		r := servertest.ProduceRequest("orders", body)
 		r.SetVersion(7)
 		stream = append(stream, new(kmsg.RequestFormatter).AppendRequest(nil, r, int32(i))...)
 	}
-	c := dial(t, addr)
+	c := servertest.Dial(t, addr)
 	_, err := c.Write(stream)
 	require.NoError(t, err)
 	next := int64(0)
@@ -58,13 +59,13 @@ func TestKafkaRequestsShareEntries(t *testing.T) {
 // A large request becomes several entries. Each batch keeps its outcome, wherever an entry ends.
 func TestKafkaRequestInSeveralEntries(t *testing.T) {
 	t.Parallel()
-	addr, _, log := start(t, storage.Options{})
-	newPeer(t, addr).create("orders", 10)
+	addr, _, log := servertest.Start(t, storage.Options{})
+	servertest.NewPeer(t, addr).Create("orders", 10)
 	good := batch.Append(nil, []storage.Record{{Value: make([]byte, 500_000)}}, 1)
 	bad := good[:len(good)-1]
 	before := log.Metrics().LastIndex
-	_, errs := responses(t, kafkaClient(t, addr, byName()),
-		produceRequest("orders", bad, good, good, bad, good, bad, good, good, bad, bad))
+	_, errs := servertest.ProduceResults(t, servertest.KafkaClient(t, addr, servertest.ByName()),
+		servertest.ProduceRequest("orders", bad, good, good, bad, good, bad, good, good, bad, bad))
 	invalid := kerr.InvalidRecord
 	require.Equal(t, []error{invalid, nil, nil, invalid, nil, invalid, nil, nil, invalid, invalid}, errs)
 	require.EqualValues(t, 5, log.EndOffset())

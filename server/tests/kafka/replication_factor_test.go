@@ -1,4 +1,4 @@
-package server
+package kafka_test
 
 import (
 	"fmt"
@@ -13,23 +13,25 @@ import (
 
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/server"
+	"github.com/zue-log/zue/server/internal/servertest"
 )
 
 func partitionsOn(t *testing.T, conn net.Conn, topic string) []kmsg.MetadataResponseTopicPartition {
 	request := &kmsg.MetadataRequest{Topics: []kmsg.MetadataRequestTopic{{Topic: &topic}}}
-	return askKafka[*kmsg.MetadataResponse](t, conn, request).Topics[0].Partitions
+	return servertest.AskKafka[*kmsg.MetadataResponse](t, conn, request).Topics[0].Partitions
 }
 
 // awaitFactor waits until each running node lists as many replicas for each partition, all in sync, the leader first.
-func (c *testCluster) awaitFactor(t *testing.T, topic string, factor int, nodes ...*testNode) {
+func awaitFactor(c *servertest.Cluster, t *testing.T, topic string, factor int, nodes ...*servertest.Node) {
 	t.Helper()
 	for _, n := range nodes {
-		conn := dial(t, n.addr)
-		c.eventually("the replicas", func() error {
+		conn := servertest.Dial(t, n.Address)
+		c.Eventually("the replicas", func() error {
 			for _, p := range partitionsOn(t, conn, topic) {
 				sameNodes := slices.Equal(slices.Sorted(slices.Values(p.ISR)), slices.Sorted(slices.Values(p.Replicas)))
 				if len(p.Replicas) != factor || p.Replicas[0] != p.Leader || !sameNodes || len(p.OfflineReplicas) > 0 {
-					return fmt.Errorf("node %d: %+v", n.id, p)
+					return fmt.Errorf("node %d: %+v", n.ID, p)
 				}
 			}
 			return nil
@@ -43,16 +45,16 @@ func reassign(t *testing.T, conn net.Conn, topic string, mayChangeFactor bool, r
 	r.Topics = []kmsg.AlterPartitionAssignmentsRequestTopic{
 		{Topic: topic, Partitions: []kmsg.AlterPartitionAssignmentsRequestTopicPartition{{Replicas: replicas}}},
 	}
-	response := askKafka[*kmsg.AlterPartitionAssignmentsResponse](t, conn, r)
+	response := servertest.AskKafka[*kmsg.AlterPartitionAssignmentsResponse](t, conn, r)
 	return kerr.ErrorForCode(response.Topics[0].Partitions[0].ErrorCode)
 }
 
 func TestReplicationFactorIsReported(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 5)
-	led := c.leader()
-	follower := c.followers(led)[0]
-	admin, conn := kadm.NewClient(kafkaClient(t, follower.addr)), dial(t, follower.addr)
+	c := servertest.StartCluster(t, 5)
+	led := c.Leader()
+	follower := c.Followers(led)[0]
+	admin, conn := kadm.NewClient(servertest.KafkaClient(t, follower.Address)), servertest.Dial(t, follower.Address)
 	minInSync := func(topic string) string {
 		all, err := admin.DescribeTopicConfigs(t.Context(), topic)
 		require.NoError(t, err)
@@ -66,17 +68,18 @@ func TestReplicationFactorIsReported(t *testing.T) {
 		require.EqualValues(t, want.replicas, created.ReplicationFactor)
 		require.Equal(t, fmt.Sprint(want.minInSync), *created.Configs["min.insync.replicas"].Value)
 		require.Equal(t, fmt.Sprint(want.minInSync), minInSync(topic))
-		c.awaitFactor(t, topic, want.replicas, c.nodes...)
+		awaitFactor(c, t, topic, want.replicas, c.Nodes...)
 	}
-	described := askKafka[*kmsg.DescribeTopicPartitionsResponse](t, conn, &kmsg.DescribeTopicPartitionsRequest{
-		Topics: []kmsg.DescribeTopicPartitionsRequestTopic{{Topic: "t2"}}, ResponsePartitionLimit: 10,
-	})
+	described := servertest.AskKafka[*kmsg.DescribeTopicPartitionsResponse](t, conn,
+		&kmsg.DescribeTopicPartitionsRequest{
+			Topics: []kmsg.DescribeTopicPartitionsRequestTopic{{Topic: "t2"}}, ResponsePartitionLimit: 10,
+		})
 	for i, p := range partitionsOn(t, conn, "t2") {
 		require.Equal(t, p.Replicas, described.Topics[0].Partitions[i].Replicas)
 		require.Equal(t, p.ISR, described.Topics[0].Partitions[i].ISR)
 	}
 	// Zue's own interfaces report the copies that an append waits for.
-	details := getJSON[api.TopicDetails](newAPI(t, led.addr), "/v1/topics/t1")
+	details := servertest.GetJSON[api.TopicDetails](servertest.NewAPI(t, led.Address), "/v1/topics/t1")
 	at := slices.IndexFunc(details.Settings, func(s api.SettingDetails) bool { return s.Name == "min.insync.replicas" })
 	require.Equal(t, "3", details.Settings[at].Value)
 
@@ -85,7 +88,7 @@ func TestReplicationFactorIsReported(t *testing.T) {
 	require.NoError(t, err)
 	_, err = admin.UpdatePartitions(t.Context(), 7, "t1")
 	require.NoError(t, err)
-	c.awaitFactor(t, "t1", 1, follower)
+	awaitFactor(c, t, "t1", 1, follower)
 	require.Equal(t, "2", minInSync("t1"), "a tool would take any other value for drift")
 
 	require.Equal(t, kerr.InvalidReplicationFactor, reassign(t, conn, "t3", false, 1, 2))
@@ -96,48 +99,50 @@ func TestReplicationFactorIsReported(t *testing.T) {
 	require.Equal(t, kerr.InvalidReplicaAssignment, reassign(t, conn, "t2", true, 9))
 
 	// Two nodes may fail before a topic with factor 3 is short of replicas.
-	stopped := c.followers(led)[2:]
+	stopped := c.Followers(led)[2:]
 	for _, n := range stopped {
-		n.stop()
+		n.Shutdown()
 	}
-	c.awaitFactor(t, "t-1", 3, led, follower)
-	c.awaitFactor(t, "t2", 2, led, follower)
-	require.Len(t, partitionsOn(t, dial(t, led.addr), "t3")[0].OfflineReplicas, 1)
+	awaitFactor(c, t, "t-1", 3, led, follower)
+	awaitFactor(c, t, "t2", 2, led, follower)
+	require.Len(t, partitionsOn(t, servertest.Dial(t, led.Address), "t3")[0].OfflineReplicas, 1)
 }
 
 // Java's consumer never reads from a node that is not among the partition's replicas.
 func TestConsumersAreSentOnlyToListedReplicas(t *testing.T) {
 	t.Parallel()
 	racks := []string{1: "a", 2: "a", 3: "b"}
-	c := startWithHistory(t, func(o *MemberOptions) { o.Rack = racks[o.Self] })
-	conn := dial(t, c.nodes[0].addr)
-	c.awaitSpread(t, "b", nil, allFrom[int32](3)...)
+	c := startWithHistory(t, func(o *server.MemberOptions) { o.Rack = racks[o.Self] })
+	conn := servertest.Dial(t, c.Nodes[0].Address)
+	awaitSpread(c, t, "b", nil, servertest.AllFrom[int32](3)...)
 
 	require.NoError(t, reassign(t, conn, "history", true, 1, 2))
 	for _, p := range partitionsOn(t, conn, "history") {
 		require.Equal(t, []int32{1, 3}, p.Replicas, "each rack has a replica")
 	}
-	c.awaitSpread(t, "b", nil, allFrom[int32](3)...)
-	c.awaitSpread(t, "a", nil, allFrom[int32](stays)...)
-	c.awaitSpread(t, "", nil, stays, stays, stays, 3, 3, 3)
+	awaitSpread(c, t, "b", nil, servertest.AllFrom[int32](3)...)
+	awaitSpread(c, t, "a", nil, servertest.AllFrom[int32](servertest.Stays)...)
+	awaitSpread(c, t, "", nil, servertest.Stays, servertest.Stays, servertest.Stays, 3, 3, 3)
 
 	require.NoError(t, reassign(t, conn, "history", true, 2))
-	c.awaitSpread(t, "b", nil, allFrom[int32](stays)...)
-	c.awaitSpread(t, "", nil, allFrom[int32](stays)...)
+	awaitSpread(c, t, "b", nil, servertest.AllFrom[int32](servertest.Stays)...)
+	awaitSpread(c, t, "", nil, servertest.AllFrom[int32](servertest.Stays)...)
 }
 
 // As in Kafka, a reassignment needs alter on the cluster, and no permission on the topic.
 func TestReassignmentNeedsAlterOnTheCluster(t *testing.T) {
 	t.Parallel()
-	c := startSecure(t, 3, false)
-	require.NoError(t, c.root.Grant(t.Context(), "User:writer", api.ACL{Permission: api.PermissionAdmin, Pattern: "mine"}))
-	require.NoError(t, c.root.Grant(t.Context(), "User:reader", api.ACL{Permission: api.PermissionAlter, Pattern: api.ClusterPattern}))
-	require.Equal(t, kerr.ClusterAuthorizationFailed, reassign(t, c.rawKafka("writer"), "mine", true, 1))
-	require.NoError(t, reassign(t, c.rawKafka("reader"), "theirs", true, 1))
-	require.Len(t, c.logged("topic=theirs replication_factor=1 by=reader"), 1)
+	c := servertest.StartSecure(t, 3, false)
+	require.NoError(t,
+		c.Root.Grant(t.Context(), "User:writer", api.ACL{Permission: api.PermissionAdmin, Pattern: "mine"}))
+	require.NoError(t,
+		c.Root.Grant(t.Context(), "User:reader", api.ACL{Permission: api.PermissionAlter, Pattern: api.ClusterPattern}))
+	require.Equal(t, kerr.ClusterAuthorizationFailed, reassign(t, c.RawKafka("writer"), "mine", true, 1))
+	require.NoError(t, reassign(t, c.RawKafka("reader"), "theirs", true, 1))
+	require.Len(t, c.Logged("topic=theirs replication_factor=1 by=reader"), 1)
 
-	root := c.rawKafka("root")
-	require.NoError(t, commitOffset(t, root, "g", 0))
+	root := c.RawKafka("root")
+	require.NoError(t, servertest.CommitOffset(t, root, "g", 0))
 	require.NoError(t, reassign(t, root, wire.OffsetsTopic, true, 1))
 	for topic, want := range map[string]int{"mine": 3, "theirs": 1, wire.OffsetsTopic: 3} {
 		require.Len(t, partitionsOn(t, root, topic)[0].Replicas, want, topic)
@@ -146,14 +151,15 @@ func TestReassignmentNeedsAlterOnTheCluster(t *testing.T) {
 
 func TestReassignmentOutlastsGrowth(t *testing.T) {
 	t.Parallel()
-	c := newServers(t, t.TempDir(), 3)
-	led := c.nodes[0]
-	conn := dial(t, led.addr)
-	_, err := kadm.NewClient(kafkaClient(t, led.addr)).CreateTopics(t.Context(), 1, -1, nil, "changed", "unchanged")
+	c := servertest.NewServers(t, t.TempDir(), 3)
+	led := c.Nodes[0]
+	conn := servertest.Dial(t, led.Address)
+	_, err := kadm.NewClient(servertest.KafkaClient(t, led.Address)).CreateTopics(t.Context(), 1, -1, nil, "changed",
+		"unchanged")
 	require.NoError(t, err)
 	require.NoError(t, reassign(t, conn, "changed", true, 1))
 	require.NoError(t, reassign(t, conn, "unchanged", false, 1))
-	c.grow()
-	c.awaitFactor(t, "unchanged", 3, led)
-	c.awaitFactor(t, "changed", 1, led)
+	c.Grow()
+	awaitFactor(c, t, "unchanged", 3, led)
+	awaitFactor(c, t, "changed", 1, led)
 }

@@ -1,4 +1,4 @@
-package server
+package limits_test
 
 import (
 	"math"
@@ -14,13 +14,14 @@ import (
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/limit"
+	"github.com/zue-log/zue/server/internal/servertest"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 )
 
 // backlog is a topic whose partitions have equal batches, interleaved over many segments.
 type backlog struct {
-	*instance
+	*servertest.Instance
 	t       *testing.T
 	addr    string
 	c       net.Conn
@@ -33,15 +34,17 @@ func newBacklog(t *testing.T, partitions, batches, valueBytes int, tune ...func(
 }
 
 func newMappedBacklog(t *testing.T, mapped, partitions, batches, valueBytes int, tune ...func(*broker.Options)) *backlog {
-	tune = slices.Insert(tune, 0, func(o *broker.Options) { o.Limits.Timeouts.Fetch = patience })
-	addr, s, log := start(t, storage.Options{Sync: storage.SyncNever(), SegmentBytes: 256 << 10, MappedSegments: mapped}, tune...)
+	tune = slices.Insert(tune, 0, func(o *broker.Options) { o.Limits.Timeouts.Fetch = servertest.Patience })
+	addr, s, log := servertest.Start(t,
+		storage.Options{Sync: storage.SyncNever(), SegmentBytes: 256 << 10, MappedSegments: mapped}, tune...)
 	body := batch.Append(nil, []storage.Record{{Value: make([]byte, valueBytes)}}, 1)
-	b := &backlog{instance: s, t: t, addr: addr, c: dial(t, addr), batch: batch.FrameSize + len(body)}
-	b.request = wideFetch(t, b.c, int32(partitions))
+	b := &backlog{Instance: s, t: t, addr: addr, c: servertest.Dial(t, addr), batch: batch.FrameSize + len(body)}
+	b.request = servertest.WideFetch(t, b.c, int32(partitions))
 	b.request.MaxWaitMillis, b.request.MaxBytes, b.request.SessionEpoch = 0, math.MaxInt32, -1
 	b.limitPartitions(math.MaxInt32)
 	for range batches {
-		askKafka[*kmsg.ProduceResponse](t, b.c, produceRequest("wide", slices.Repeat([][]byte{body}, partitions)...))
+		servertest.AskKafka[*kmsg.ProduceResponse](t, b.c,
+			servertest.ProduceRequest("wide", slices.Repeat([][]byte{body}, partitions)...))
 	}
 	require.Greater(t, log.Metrics().Segments, 3)
 	return b
@@ -55,7 +58,7 @@ func (b *backlog) limitPartitions(n int) {
 
 // fetch returns the number of batches for each partition, and checks that they are consecutive.
 func (b *backlog) fetch() (counts []int, total int) {
-	for i, p := range askKafka[*kmsg.FetchResponse](b.t, b.c, b.request).Topics[0].Partitions {
+	for i, p := range servertest.AskKafka[*kmsg.FetchResponse](b.t, b.c, b.request).Topics[0].Partitions {
 		require.Zero(b.t, p.ErrorCode)
 		n := 0
 		for rest := p.RecordBatches; len(rest) > 0; n++ {
@@ -87,19 +90,19 @@ func TestFetchHasOnlyTheClientsLimits(t *testing.T) {
 	b.limitPartitions(1)
 	counts, total = b.fetch()
 	require.Equal(t, []int{1, 1}, []int{counts[0], total}, "only the first batch may exceed a limit")
-	b.awaitMemory(t, 0, 0)
+	awaitMemory(b.Instance, t, 0, 0)
 }
 
 func TestFetchInOwnProtocolHasOnlyTheClientsLimits(t *testing.T) {
 	t.Parallel()
 	b := newBacklog(t, 400, 30, 1000)
-	p := newPeer(t, b.addr)
+	p := servertest.NewPeer(t, b.addr)
 	m := wire.FetchRequest{}
-	for _, q := range p.topics(api.TopicLookup{Names: []string{"wide"}}).Topics[0].Partitions {
+	for _, q := range p.Topics(api.TopicLookup{Names: []string{"wide"}}).Topics[0].Partitions {
 		m.Partitions = append(m.Partitions, wire.FetchPartition{Partition: q.Number})
 	}
 	for _, m.MaxBytes = range []uint32{1 << 20, math.MaxUint32} {
-		got, size := p.fetchSeveral(m), 0
+		got, size := p.FetchSeveral(m), 0
 		require.Equal(t, 400, len(got))
 		for i := range got {
 			size += got[i].Size()
@@ -112,10 +115,11 @@ func TestFetchInOwnProtocolHasOnlyTheClientsLimits(t *testing.T) {
 func TestLongFetchTakesTurns(t *testing.T) {
 	t.Parallel()
 	b := newBacklog(t, 1, 100, 10_000)
-	number := newPeer(t, b.addr).topics(api.TopicLookup{Names: []string{"wide"}}).Topics[0].Partitions[0].Number
+	number := servertest.NewPeer(t, b.addr).
+		Topics(api.TopicLookup{Names: []string{"wide"}}).Topics[0].Partitions[0].Number
 	turns := func(maxBytes int) (n int) {
-		c := b.broker.System()
-		c.Meter = b.broker.Limits.NewMeter("") // its turn is over
+		c := b.Broker.System()
+		c.Meter = b.Broker.Limits.NewMeter("") // its turn is over
 		defer c.Meter.FreeRequest()
 		c.Meter.BeforeWait = func() error {
 			n++
@@ -131,9 +135,9 @@ func TestLongFetchTakesTurns(t *testing.T) {
 	require.Zero(t, turns(25_000))
 	require.Positive(t, turns(905_000))
 
-	_, size := b.broker.Limits.Requests.Usage()
+	_, size := b.Broker.Limits.Requests.Usage()
 	for _, owner := range []string{"a", "b", "c", "d", "e"} {
-		m := b.broker.Limits.NewMeter(owner)
+		m := b.Broker.Limits.NewMeter(owner)
 		require.True(t, m.TryTake(int(size/9)))
 		defer m.FreeRequest()
 	}
@@ -156,7 +160,7 @@ func TestFetchWithLittleMemory(t *testing.T) {
 		left -= total
 	}
 	require.Greater(t, fetches, 5)
-	b.awaitMemory(t, 0, 0)
+	awaitMemory(b.Instance, t, 0, 0)
 }
 
 // Clients that do not read their long responses leave most memory to other requests.
@@ -167,13 +171,13 @@ func TestUnreadFetchesTakeOnlySpareMemory(t *testing.T) {
 		o.Limits.Requests = limit.NewBudget(budget, minRequestMemory)
 	})
 	for range clients {
-		c := dial(t, b.addr)
-		sendKafka(t, c, b.request)
+		c := servertest.Dial(t, b.addr)
+		servertest.SendKafka(t, c, b.request)
 		_, err := c.Read(make([]byte, 1))
 		require.NoError(t, err)
 	}
-	b.awaitMemory(t, budget/8, budget/4+clients*300<<10)
-	require.Zero(t, b.reached("request_memory"))
+	awaitMemory(b.Instance, t, budget/8, budget/4+clients*300<<10)
+	require.Zero(t, b.Reached("request_memory"))
 }
 
 // A client that does not read its response must not hold all segments that the log can map.
@@ -181,10 +185,10 @@ func TestUnreadFetchLeavesMappings(t *testing.T) {
 	t.Parallel()
 	const mapped = 8
 	b := newMappedBacklog(t, mapped, 2, 100, 100<<10)
-	sendKafka(t, b.c, b.request)
+	servertest.SendKafka(t, b.c, b.request)
 	_, err := b.c.Read(make([]byte, 1))
 	require.NoError(t, err)
-	require.Less(t, b.log.Metrics().MappedSegments, 60, "of 100")
+	require.Less(t, b.Log.Metrics().MappedSegments, 60, "of 100")
 }
 
 // If the disk is slow, the client gets the records that were read so far.
@@ -198,12 +202,12 @@ func TestFetchFromSlowDisk(t *testing.T) {
 
 func TestFetchManyErrors(t *testing.T) {
 	t.Parallel()
-	addr, _, _ := start(t, storage.Options{})
+	addr, _, _ := servertest.Start(t, storage.Options{})
 	list := make([]wire.FetchPartition, wire.MaxFetchPartitions)
 	for i := range list {
 		list[i].Partition = uint32(i + 1)
 	}
-	got := newPeer(t, addr).fetchSeveral(wire.FetchRequest{
+	got := servertest.NewPeer(t, addr).FetchSeveral(wire.FetchRequest{
 		MaxBytes: 10 << 20, MinBytes: 10 << 20, WaitMillis: 60_000, Partitions: list,
 	})
 	require.Equal(t, len(list), len(got))
@@ -218,7 +222,7 @@ func TestPreparedFetch(t *testing.T) {
 	wanted := b.request.Topics[0].Partitions
 	b.limitPartitions(30 * b.batch)
 	b.request.SessionEpoch = 0
-	b.request.SessionID = askKafka[*kmsg.FetchResponse](t, b.c, b.request).SessionID
+	b.request.SessionID = servertest.AskKafka[*kmsg.FetchResponse](t, b.c, b.request).SessionID
 	require.NotZero(t, b.request.SessionID)
 	fetchFrom := func(offset int64) []int {
 		b.request.SessionEpoch++
@@ -236,15 +240,16 @@ func TestPreparedFetch(t *testing.T) {
 	b.limitPartitions(35 * b.batch)
 	require.Equal(t, slices.Repeat([]int{35}, partitions), fetchFrom(158))
 
-	p := newPeer(t, b.addr)
-	p.trim("wide", 0, batches)
+	p := servertest.NewPeer(t, b.addr)
+	p.Trim("wide", 0, batches)
 	b.request.SessionEpoch++
 	for i := range wanted {
 		wanted[i].FetchOffset = 193
 	}
-	trimmed := askKafka[*kmsg.FetchResponse](t, b.c, b.request).Topics[0].Partitions[0]
+	trimmed := servertest.AskKafka[*kmsg.FetchResponse](t, b.c, b.request).Topics[0].Partitions[0]
 	require.Equal(t, kerr.OffsetOutOfRange.Code, trimmed.ErrorCode)
 	require.Empty(t, trimmed.RecordBatches)
-	b.awaitMemory(t, 0, 0)
-	askKafka[*kmsg.MetadataResponse](t, b.c, &kmsg.MetadataRequest{}) // the connection has outlived prefetchLifetime
+	awaitMemory(b.Instance, t, 0, 0)
+	// the connection has outlived prefetchLifetime
+	servertest.AskKafka[*kmsg.MetadataResponse](t, b.c, &kmsg.MetadataRequest{})
 }

@@ -1,4 +1,4 @@
-package server
+package limits_test
 
 import (
 	"encoding/binary"
@@ -18,6 +18,8 @@ import (
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/server"
+	"github.com/zue-log/zue/server/internal/servertest"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 )
@@ -43,22 +45,22 @@ func appendOfSize(partition uint32, size int) *core.Append {
 // The largest entry reaches followers, a wiped node and clients. A larger one is refused, and appends continue.
 func TestLargestEntry(t *testing.T) {
 	// Not parallel: on a busy machine, its load would delay the heartbeats of all clusters in this process.
-	c := startCluster(t, 3, func(o *MemberOptions) { o.Conf.Timeout = patience })
-	led := c.leader()
-	partition := led.dial().create("large", 1)[0]
-	require.ErrorIs(t, led.current.node.Append(t.Context(), appendOfSize(partition, storage.MaxEntryBytes+1)),
+	c := servertest.StartCluster(t, 3, func(o *server.MemberOptions) { o.Conf.Timeout = servertest.Patience })
+	led := c.Leader()
+	partition := led.Dial().Create("large", 1)[0]
+	require.ErrorIs(t, led.Instance().Node.Append(t.Context(), appendOfSize(partition, storage.MaxEntryBytes+1)),
 		storage.ErrTooLarge)
-	require.NoError(t, led.current.node.Append(t.Context(), appendOfSize(partition, storage.MaxEntryBytes)))
-	c.whole(2)
+	require.NoError(t, led.Instance().Node.Append(t.Context(), appendOfSize(partition, storage.MaxEntryBytes)))
+	c.AwaitWhole(2)
 
-	wiped := c.followers(led)[0]
-	wiped.stop()
-	require.NoError(t, os.RemoveAll(wiped.dir))
-	wiped.start()
-	led.dial().append("next")
-	c.whole(3)
+	wiped := c.Followers(led)[0]
+	wiped.Shutdown()
+	require.NoError(t, os.RemoveAll(wiped.Dir))
+	wiped.Start()
+	led.Dial().Append("next")
+	c.AwaitWhole(3)
 	for _, from := range []uint32{partition, wire.WholeLog} {
-		got := wiped.dial().fetch(fetchOne{Partition: from, MaxBytes: 1})
+		got := wiped.Dial().Fetch(servertest.FetchOne{Partition: from, MaxBytes: 1})
 		require.Nil(t, got.Error)
 		require.Greater(t, len(got.Data), storage.MaxEntryBytes-batch.TableBytes(1))
 	}
@@ -67,17 +69,18 @@ func TestLargestEntry(t *testing.T) {
 // A compressed batch is refused if one of its records would not fit into the response to a read.
 func TestLargestCompressedRecord(t *testing.T) {
 	t.Parallel()
-	addr, _, _ := start(t, storage.Options{})
-	p := newPeer(t, addr)
+	addr, _, _ := servertest.Start(t, storage.Options{})
+	p := servertest.NewPeer(t, addr)
 	largest := string(make([]byte, wire.MaxRecord))
-	tooLarge := encoded(batch.CodecZstd, largest+"x")
-	p.sendBatch(tooLarge)
-	require.Contains(t, p.refused(wire.CodeInvalidMessage), "at most 10485751")
-	_, errs := responses(t, kafkaClient(t, addr), produceRequest("default", tooLarge.Body))
+	tooLarge := servertest.Encoded(batch.CodecZstd, largest+"x")
+	p.SendBatch(tooLarge)
+	require.Contains(t, p.Refused(wire.CodeInvalidMessage), "at most 10485751")
+	_, errs := servertest.ProduceResults(t, servertest.KafkaClient(t, addr),
+		servertest.ProduceRequest("default", tooLarge.Body))
 	require.Error(t, errs[0])
 
-	first := p.batch(encoded(batch.CodecZstd, largest, largest)).First
-	require.Len(t, p.value(first+1), wire.MaxRecord)
+	first := p.Batch(servertest.Encoded(batch.CodecZstd, largest, largest)).First
+	require.Len(t, p.Value(first+1), wire.MaxRecord)
 }
 
 // repeatedValues returns a zstd batch whose records have the keys 0, 1, ..., and the same random value. The producer's
@@ -99,27 +102,6 @@ func repeatedValues(t *testing.T, count, size int) (body, value []byte) {
 	return body, value
 }
 
-// appendBatch appends a batch on the leader, and returns the index of its entry.
-func (n *testNode) appendBatch(partition uint32, body []byte) uint64 {
-	n.t.Helper()
-	a := core.NewAppend([]core.Batch{{Partition: partition, Checksum: batch.Checksum(body)}}, body)
-	require.NoError(n.t, n.current.node.Append(n.t.Context(), &a))
-	return a.Index
-}
-
-// awaitCompacted appends to a compacted partition, until all nodes have compacted their logs up to an index.
-func (n *testNode) awaitCompacted(partition uint32, index uint64) {
-	n.t.Helper()
-	filler := batch.Append(nil, []storage.Record{{Key: []byte("filler"), Value: make([]byte, 200_000)}}, 1)
-	n.eventually("all logs are compacted", func() error {
-		if limits := n.current.node.Catalog().Watermarks(); limits.TombstoneLimit.Of(partition) < index {
-			n.appendBatch(partition, filler)
-			return fmt.Errorf("limits %+v, index %d", limits, index)
-		}
-		return nil
-	})
-}
-
 // A key in a well compressed batch is deleted. The other records stay readable, and a wiped node can join, also if the
 // cleaner cannot compress the batch well enough to remove the record.
 func TestCompactWellCompressedBatch(t *testing.T) {
@@ -134,30 +116,32 @@ func TestCompactWellCompressedBatch(t *testing.T) {
 	}
 	for name, test := range tests {
 		t.Run(name, func(t *testing.T) {
-			c := startCluster(t, 3, func(o *MemberOptions) { o.CleanInterval = 20 * time.Millisecond })
-			led := c.leader()
+			c := servertest.StartCluster(t, 3, func(o *server.MemberOptions) {
+				o.CleanInterval = 20 * time.Millisecond
+			})
+			led := c.Leader()
 			settings := []api.SettingChange{
 				{Name: "cleanup.policy", Value: "compact"}, {Name: "delete.retention.ms", Value: "0"},
 			}
 			require.Equal(t, []string{""},
-				led.dial().change(api.TopicChange{Op: api.CreateTopic, Name: "t", Partitions: 2, Settings: settings}))
+				led.Dial().Change(api.TopicChange{Op: api.CreateTopic, Name: "t", Partitions: 2, Settings: settings}))
 			const partition, other = 1, 2
 			body, value := repeatedValues(t, test.count, test.size)
-			led.awaitCompacted(other, led.appendBatch(partition, body))
-			deleted := led.appendBatch(partition, batch.Append(nil, []storage.Record{{Key: []byte("0")}}, 1))
-			led.awaitCompacted(other, deleted-test.pending)
+			led.AwaitCompacted(other, led.AppendBatch(partition, body))
+			deleted := led.AppendBatch(partition, batch.Append(nil, []storage.Record{{Key: []byte("0")}}, 1))
+			led.AwaitCompacted(other, deleted-test.pending)
 
-			wiped := c.followers(led)[0]
-			wiped.stop()
-			require.NoError(t, os.RemoveAll(wiped.dir))
-			wiped.start()
-			led.dial().append("next")
-			c.whole(led.current.log.EndOffset())
-			got := wiped.dial().fetch(fetchOne{Partition: partition, Offset: 1, MaxBytes: 1})
+			wiped := c.Followers(led)[0]
+			wiped.Shutdown()
+			require.NoError(t, os.RemoveAll(wiped.Dir))
+			wiped.Start()
+			led.Dial().Append("next")
+			c.AwaitWhole(led.Instance().Log.EndOffset())
+			got := wiped.Dial().Fetch(servertest.FetchOne{Partition: partition, Offset: 1, MaxBytes: 1})
 			require.Nil(t, got.Error)
 			require.InDelta(t, test.size, len(got.Data), float64(test.size)/2)
 
-			consumer := kafkaClient(t, led.addr,
+			consumer := servertest.KafkaClient(t, led.Address,
 				kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{"t": {0: kgo.NewOffset().AtStart()}}))
 			var offsets []int64
 			for len(offsets) < len(test.want) {
@@ -179,8 +163,8 @@ func TestKafkaWrongMaxTimestamp(t *testing.T) {
 	t.Parallel()
 	for codec := batch.CodecNone; codec <= batch.CodecZstd; codec++ {
 		for _, claimed := range []int64{-1, 2000, 9000} {
-			addr, _, _ := start(t, storage.Options{})
-			c := kafkaClient(t, addr)
+			addr, _, _ := servertest.Start(t, storage.Options{})
+			c := servertest.KafkaClient(t, addr)
 			id, err := kmsg.NewPtrInitProducerIDRequest().RequestWith(t.Context(), c)
 			require.NoError(t, err)
 			value := make([]byte, 100)
@@ -190,9 +174,9 @@ func TestKafkaWrongMaxTimestamp(t *testing.T) {
 			right, err := batch.AppendCompressed(nil, records, 1, codec)
 			require.NoError(t, err)
 			require.NoError(t, batch.SetProducer(right, id.ProducerID, 0, 0))
-			request := produceRequest("default", withMaxTimestamp(right, claimed))
+			request := servertest.ProduceRequest("default", withMaxTimestamp(right, claimed))
 			for range 2 { // the second one is a retry
-				offsets, errs := responses(t, c, request)
+				offsets, errs := servertest.ProduceResults(t, c, request)
 				require.Equal(t, []error{nil}, errs)
 				require.Equal(t, []int64{0}, offsets)
 			}
@@ -207,7 +191,7 @@ func TestKafkaWrongMaxTimestamp(t *testing.T) {
 			require.NoError(t, kerr.ErrorForCode(found.Topics[0].Partitions[0].ErrorCode))
 			require.EqualValues(t, 1, found.Topics[0].Partitions[0].Offset)
 
-			stored := newPeer(t, addr).fetch(fetchOne{MaxBytes: 1 << 20})
+			stored := servertest.NewPeer(t, addr).Fetch(servertest.FetchOne{MaxBytes: 1 << 20})
 			require.EqualValues(t, 3, stored.End)
 			require.Contains(t, string(stored.Data), string(right))
 		}

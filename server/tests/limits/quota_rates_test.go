@@ -1,4 +1,4 @@
-package server
+package limits_test
 
 import (
 	"cmp"
@@ -19,11 +19,11 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
-	"github.com/twmb/franz-go/pkg/sasl/scram"
 
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/server/internal/servertest"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 )
@@ -33,69 +33,51 @@ const (
 	testValueBytes = 20_000
 )
 
-func setQuota(t testing.TB, c *client.Client, e api.QuotaEntity, name api.QuotaName, value int64) {
-	t.Helper()
-	changes := api.QuotaChanges{Quotas: []api.Quota{{QuotaEntity: e, Name: name, Value: value}}}
-	_, err := client.Call(t.Context(), c, api.SetQuotas, changes)
-	require.NoError(t, err)
-}
-
 // greedyClient is one connection that sends requests as fast as the server responds. Each of its methods without
 // parameters sends one request, and returns how many records it has appended or read.
 type greedyClient struct {
 	t         *testing.T
 	user      string
 	conn      net.Conn
-	peer      *peer
-	http      *httpAPI
-	events    *stream
+	peer      *servertest.Peer
+	http      *servertest.API
+	events    *servertest.Stream
 	share     *kmsg.ShareFetchRequest
 	throttled *atomic.Int64 // responses that have asked for a pause
 }
 
 var (
 	greedyValue = strings.Repeat("x", testValueBytes)
-	greedyBatch = encoded(batch.CodecNone, greedyValue)
+	greedyBatch = servertest.Encoded(batch.CodecNone, greedyValue)
 )
 
 func (g *greedyClient) authenticate(token string) {
 	switch protocol, _, _ := strings.Cut(g.user, "-"); protocol {
 	case "zue":
-		require.NoError(g.t, wire.Authenticate(g.conn, g.user, passwordOf(g.user)))
-		g.peer = peerOn(g.t, g.conn)
+		require.NoError(g.t, wire.Authenticate(g.conn, g.user, servertest.PasswordOf(g.user)))
+		g.peer = servertest.PeerOn(g.t, g.conn)
 	case "kafka":
-		authenticateKafka(g.t, g.conn, g.user)
+		servertest.AuthenticateKafka(g.t, g.conn, g.user)
 	case "http":
-		g.http = newAPI(g.t, "localhost").with("Authorization", "Bearer "+token)
+		g.http = servertest.NewAPI(g.t, "localhost").With("Authorization", "Bearer "+token)
 		dial := func(context.Context, string, string) (net.Conn, error) { return g.conn, nil }
-		g.http.client.Transport.(*http.Transport).DialContext = dial
-		g.http.want(http.StatusOK, "GET /v1/topics", "")
+		g.http.Client.Transport.(*http.Transport).DialContext = dial
+		g.http.Want(http.StatusOK, "GET /v1/topics", "")
 	}
 	require.NoError(g.t, g.conn.SetDeadline(time.Time{}))
 }
 
-func authenticateKafka(t testing.TB, conn net.Conn, user string) {
-	askKafka[*kmsg.SASLHandshakeResponse](t, conn, &kmsg.SASLHandshakeRequest{Mechanism: "SCRAM-SHA-256"})
-	session, message, err := scram.Auth{User: user, Pass: passwordOf(user)}.AsSha256Mechanism().
-		Authenticate(t.Context(), "")
-	for done := false; !done && err == nil; {
-		r := &kmsg.SASLAuthenticateRequest{SASLAuthBytes: message}
-		done, message, err = session.Challenge(askKafka[*kmsg.SASLAuthenticateResponse](t, conn, r).SASLAuthBytes)
-	}
-	require.NoError(t, err)
-}
-
 func (g *greedyClient) produce() int {
-	a := askKafka[*kmsg.ProduceResponse](g.t, g.conn, produceRequest("default", greedyBatch.Body))
+	a := servertest.AskKafka[*kmsg.ProduceResponse](g.t, g.conn, servertest.ProduceRequest("default", greedyBatch.Body))
 	require.Zero(g.t, a.Topics[0].Partitions[0].ErrorCode)
 	g.throttled.Add(int64(min(a.ThrottleMillis, 1)))
 	return 1
 }
 
 func (g *greedyClient) kafkaFetch() int {
-	r := idleFetch(0)
+	r := servertest.IdleFetch(0)
 	r.MaxBytes, r.Topics[0].Partitions[0].PartitionMaxBytes = 1<<20, 1<<20
-	a := askKafka[*kmsg.FetchResponse](g.t, g.conn, r)
+	a := servertest.AskKafka[*kmsg.FetchResponse](g.t, g.conn, r)
 	p := a.Topics[0].Partitions[0]
 	require.Zero(g.t, p.ErrorCode)
 	require.Zero(g.t, len(p.RecordBatches)%(batch.FrameSize+len(greedyBatch.Body)), "no marker skips withheld records")
@@ -109,12 +91,12 @@ func (g *greedyClient) shareFetch() (records int) {
 		g.share = &kmsg.ShareFetchRequest{
 			GroupID: new("share"), MemberID: new(fmt.Sprintf("%p", g)), MaxWaitMillis: 500, MaxBytes: 1 << 20, MaxRecords: 5,
 			Topics: []kmsg.ShareFetchRequestTopic{{
-				TopicID:    askKafka[*kmsg.MetadataResponse](g.t, g.conn, topics).Topics[0].TopicID,
+				TopicID:    servertest.AskKafka[*kmsg.MetadataResponse](g.t, g.conn, topics).Topics[0].TopicID,
 				Partitions: []kmsg.ShareFetchRequestTopicPartition{{}},
 			}},
 		}
 	}
-	a := askKafka[*kmsg.ShareFetchResponse](g.t, g.conn, g.share)
+	a := servertest.AskKafka[*kmsg.ShareFetchResponse](g.t, g.conn, g.share)
 	require.Zero(g.t, a.ErrorCode)
 	g.share.ShareSessionEpoch++
 	g.throttled.Add(int64(min(a.ThrottleMillis, 1)))
@@ -125,23 +107,23 @@ func (g *greedyClient) shareFetch() (records int) {
 }
 
 func (g *greedyClient) fetch() int {
-	values := valuesOf(g.t, g.peer.fetch(fetchOne{MaxBytes: 1 << 20}), 0)
+	values := servertest.ValuesOf(g.t, g.peer.Fetch(servertest.FetchOne{MaxBytes: 1 << 20}), 0)
 	require.NotEmpty(g.t, values, "the client would skip the records")
 	return len(values)
 }
 
 func (g *greedyClient) event() int {
 	if g.events == nil {
-		g.events = g.http.follow("/v1/topics/default/records")
+		g.events = g.http.Follow("/v1/topics/default/records")
 	}
-	g.events.want(g.t, greedyValue)
+	g.events.Want(g.t, greedyValue)
 	return 1
 }
 
 // greedyHTTP returns a request that is repeated sooner than Retry-After says.
 func greedyHTTP(route, body string) func(*greedyClient) int {
 	return func(g *greedyClient) int {
-		r, err := g.http.send(route, body)
+		r, err := g.http.Send(route, body)
 		require.NoError(g.t, err)
 		defer r.Body.Close()
 		text, err := io.ReadAll(r.Body)
@@ -162,16 +144,16 @@ var greedyRequests = map[string]func(*greedyClient) int{
 	"kafka-produce": (*greedyClient).produce,
 	"kafka-fetch":   (*greedyClient).kafkaFetch,
 	"kafka-share":   (*greedyClient).shareFetch,
-	"zue-batch":     func(g *greedyClient) int { g.peer.batch(greedyBatch); return 1 },
-	"zue-record":    func(g *greedyClient) int { g.peer.append(greedyValue); return 1 },
+	"zue-batch":     func(g *greedyClient) int { g.peer.Batch(greedyBatch); return 1 },
+	"zue-record":    func(g *greedyClient) int { g.peer.Append(greedyValue); return 1 },
 	"zue-small": func(g *greedyClient) int {
 		for range 5 {
-			g.peer.append(greedyValue[:testValueBytes/10])
-			g.peer.batch(encoded(batch.CodecNone, greedyValue[:testValueBytes/10]))
+			g.peer.Append(greedyValue[:testValueBytes/10])
+			g.peer.Batch(servertest.Encoded(batch.CodecNone, greedyValue[:testValueBytes/10]))
 		}
 		return 1
 	},
-	"zue-read":      func(g *greedyClient) int { g.peer.value(0); return 1 },
+	"zue-read":      func(g *greedyClient) int { g.peer.Value(0); return 1 },
 	"zue-fetch":     (*greedyClient).fetch,
 	"http-append":   greedyHTTP("POST /v1/topics/default/records", `{"records":[{"value":"`+greedyValue+`"}]}`),
 	"http-page":     greedyHTTP("GET /v1/topics/default/records?limit=2", ""),
@@ -196,28 +178,29 @@ func (p pipeFromLocalhost) Write(b []byte) (int, error) {
 
 func TestByteRatesHoldOnEachPath(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		_, s := startInBubble(t)
+		_, s := servertest.StartInBubble(t)
 		dial := func() net.Conn {
 			near, far := net.Pipe()
 			t.Cleanup(func() { _ = near.Close() })
-			s.member.opts.Listener.(*pipeListener).conns <- pipeFromLocalhost{far}
+			s.Options.Listener.(*servertest.PipeListener).Conns <- pipeFromLocalhost{far}
 			return near
 		}
-		o := withKey(t, s.member.opts.Dir, nil)
+		o := servertest.WithKey(t, s.Options.Dir, nil)
 		o.Dial = func(context.Context, string) (net.Conn, error) { return dial(), nil }
-		admin, anonymous := connect(t, "localhost:1", o), peerOn(t, dial())
+		admin, anonymous := servertest.Connect(t, "localhost:1", o), servertest.PeerOn(t, dial())
 		for range 200 {
-			anonymous.batch(greedyBatch)
+			anonymous.Batch(greedyBatch)
 		}
-		earliest := setHeartbeat("share", "earliest")
+		earliest := servertest.SetHeartbeat("share", "earliest")
 		earliest.Resources[0].Configs[0].Name = "share.auto.offset.reset"
-		require.Zero(t, askKafka[*kmsg.IncrementalAlterConfigsResponse](t, dial(), earliest).Resources[0].ErrorCode)
-		require.NoError(t, admin.AddUser(t.Context(), "zue-modest", passwordOf("zue-modest")))
+		require.Zero(t,
+			servertest.AskKafka[*kmsg.IncrementalAlterConfigsResponse](t, dial(), earliest).Resources[0].ErrorCode)
+		require.NoError(t, admin.AddUser(t.Context(), "zue-modest", servertest.PasswordOf("zue-modest")))
 		modest := &greedyClient{t: t, user: "zue-modest", conn: dial()}
 		modest.authenticate("")
 		setRates := func(value int64) {
-			setQuota(t, admin, api.QuotaEntity{User: "*"}, api.ProducerByteRate, value)
-			setQuota(t, admin, api.QuotaEntity{User: "*"}, api.ConsumerByteRate, value)
+			servertest.SetQuota(t, admin, api.QuotaEntity{User: "*"}, api.ProducerByteRate, value)
+			servertest.SetQuota(t, admin, api.QuotaEntity{User: "*"}, api.ConsumerByteRate, value)
 		}
 		setRates(testRate)
 
@@ -240,10 +223,10 @@ func TestByteRatesHoldOnEachPath(t *testing.T) {
 		for time.Now().Before(end) {
 			time.Sleep(time.Second)
 			began := time.Now()
-			modest.peer.value(modest.peer.append(greedyValue))
+			modest.peer.Value(modest.peer.Append(greedyValue))
 			assert.Less(t, time.Since(began), 10*time.Millisecond, "another user is delayed")
 			synctest.Wait() // requests that are being served at this instant hold memory too
-			assert.Less(t, s.requestMemory(), int64(20*testValueBytes), "waiting requests hold memory")
+			assert.Less(t, requestMemory(s), int64(20*testValueBytes), "waiting requests hold memory")
 		}
 		setRates(0)
 		running.Wait()
@@ -260,33 +243,33 @@ func TestByteRatesHoldOnEachPath(t *testing.T) {
 // A filter can work for a quarter of a second on a record of one byte, so its work must count against the quota.
 func TestExpensiveFiltersAreThrottled(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		_, s := startInBubble(t)
+		_, s := servertest.StartInBubble(t)
 		dial := func(context.Context, string) (net.Conn, error) {
 			near, far := net.Pipe()
 			t.Cleanup(func() { _ = near.Close() })
-			s.member.opts.Listener.(*pipeListener).conns <- pipeFromLocalhost{far}
+			s.Options.Listener.(*servertest.PipeListener).Conns <- pipeFromLocalhost{far}
 			return near, nil
 		}
-		o := withKey(t, s.member.opts.Dir, nil)
+		o := servertest.WithKey(t, s.Options.Dir, nil)
 		o.Dial = dial
-		admin := connect(t, "localhost:1", o)
+		admin := servertest.Connect(t, "localhost:1", o)
 		for range 10 {
 			_, err := admin.Append(t.Context(), nil, []byte("x"))
 			require.NoError(t, err)
 		}
-		require.NoError(t, admin.AddUser(t.Context(), "http-reader", passwordOf("http-reader")))
+		require.NoError(t, admin.AddUser(t.Context(), "http-reader", servertest.PasswordOf("http-reader")))
 		token, err := client.Call(t.Context(), admin, api.CreateToken, api.NewToken{User: "http-reader"})
 		require.NoError(t, err)
-		setQuota(t, admin, api.QuotaEntity{User: "*"}, api.ConsumerByteRate, testRate)
+		servertest.SetQuota(t, admin, api.QuotaEntity{User: "*"}, api.ConsumerByteRate, testRate)
 		g := &greedyClient{t: t, user: "http-reader"}
 		g.conn, _ = dial(t.Context(), "")
 		g.authenticate(token.Token)
 
-		require.Equal(t, 10, g.http.page(filtered(`value == "y"`)).Scanned)
-		expensive := filtered(strings.Repeat("[0,1,2,3,4,5,6,7,8,9].all(x, ", 4) + "x >= 0))))")
-		first := g.http.page(expensive)
+		require.Equal(t, 10, g.http.Page(servertest.Filtered(`value == "y"`)).Scanned)
+		expensive := servertest.Filtered(strings.Repeat("[0,1,2,3,4,5,6,7,8,9].all(x, ", 4) + "x >= 0))))")
+		first := g.http.Page(expensive)
 		require.Equal(t, []int{1, 9}, []int{first.Scanned, first.Remaining})
-		g.http.want(http.StatusTooManyRequests, "GET "+expensive+"&cursor="+first.Cursor, "")
+		g.http.Want(http.StatusTooManyRequests, "GET "+expensive+"&cursor="+first.Cursor, "")
 	})
 }
 
@@ -295,7 +278,7 @@ func connectGreedily(t *testing.T, admin *client.Client, dial func() net.Conn) m
 	clients := map[string][]*greedyClient{}
 	connections := map[string]int{"kafka-produce": 100, "kafka-fetch": 20, "zue-batch": 20, "zue-small": 2}
 	for user := range greedyRequests {
-		require.NoError(t, admin.AddUser(t.Context(), user, passwordOf(user)))
+		require.NoError(t, admin.AddUser(t.Context(), user, servertest.PasswordOf(user)))
 		require.NoError(t, admin.AssignRole(t.Context(), user, api.AdminRole))
 		token, err := client.Call(t.Context(), admin, api.CreateToken, api.NewToken{User: user})
 		require.NoError(t, err)
@@ -312,33 +295,34 @@ func connectGreedily(t *testing.T, admin *client.Client, dial func() net.Conn) m
 // At one byte per second, a single record uses up the rate for hours, so the test does not depend on the clock.
 func TestByteRatesInACluster(t *testing.T) {
 	t.Parallel()
-	c := startSecure(t, 3, false)
+	c := servertest.StartSecure(t, 3, false)
 	const route = "POST /v1/topics/mine/records"
 	body := `{"records":[{"value":"` + greedyValue + `"}]}`
-	setQuota(t, c.root, api.QuotaEntity{User: "writer"}, api.ProducerByteRate, 1)
-	setQuota(t, c.root, api.QuotaEntity{User: "root"}, api.ConsumerByteRate, 1)
-	follower := newAPI(t, c.followers(c.led)[0].addr)
-	follower.as("writer").want(http.StatusOK, route, body)
-	for _, n := range c.nodes {
-		r, err := newAPI(t, n.addr).as("writer").send(route, body)
+	servertest.SetQuota(t, c.Root, api.QuotaEntity{User: "writer"}, api.ProducerByteRate, 1)
+	servertest.SetQuota(t, c.Root, api.QuotaEntity{User: "root"}, api.ConsumerByteRate, 1)
+	follower := servertest.NewAPI(t, c.Followers(c.Led)[0].Address)
+	follower.As("writer").Want(http.StatusOK, route, body)
+	for _, n := range c.Nodes {
+		r, err := servertest.NewAPI(t, n.Address).As("writer").Send(route, body)
 		require.NoError(t, err)
 		require.NoError(t, r.Body.Close())
 		require.Equal(t, http.StatusTooManyRequests, r.StatusCode)
 		require.Equal(t, "60", r.Header.Get("Retry-After"))
 	}
 
-	root := follower.as("root")
-	jobs := root.receive("mine", 2, "0")
+	root := follower.As("root")
+	jobs := root.Receive("mine", 2, "0")
 	require.Len(t, jobs, 1)
-	setQuota(t, c.root, api.QuotaEntity{User: "root"}, api.ConsumerByteRate, 0)
-	require.Contains(t, root.want(http.StatusOK, "POST /v1/queues/g/receive", `{"topic":"mine"}`),
+	servertest.SetQuota(t, c.Root, api.QuotaEntity{User: "root"}, api.ConsumerByteRate, 0)
+	require.Contains(t, root.Want(http.StatusOK, "POST /v1/queues/g/receive", `{"topic":"mine"}`),
 		`"delivery_count":1,`, "a withheld record loses no attempt")
-	setQuota(t, c.root, api.QuotaEntity{User: "root"}, api.ProducerByteRate, 1)
-	root.want(http.StatusOK, route, body)
-	root.settle(http.StatusTooManyRequests, "accept", `,"appends":[{"topic":"mine","records":[{"value":"v"}]}]`, jobs...)
-	root.settle(http.StatusOK, "accept", "", jobs...)
+	servertest.SetQuota(t, c.Root, api.QuotaEntity{User: "root"}, api.ProducerByteRate, 1)
+	root.Want(http.StatusOK, route, body)
+	root.Settle(http.StatusTooManyRequests, "accept",
+		`,"appends":[{"topic":"mine","records":[{"value":"v"}]}]`, jobs...)
+	root.Settle(http.StatusOK, "accept", "", jobs...)
 
-	metrics := newAPI(t, c.led.addr).as("root").want(http.StatusOK, "GET /metrics", "")
+	metrics := servertest.NewAPI(t, c.Led.Address).As("root").Want(http.StatusOK, "GET /metrics", "")
 	for _, want := range []string{
 		`zue_user_appended_bytes_total{user="writer"} 20\d\d\d\n`, `zue_user_throttled_total{user="writer"} 3\n`,
 		`zue_user_read_bytes_total{user="root"} 20\d\d\d\n`, `zue_topic_read_bytes_total{topic="mine"} 20\d\d\d\n`,
@@ -346,21 +330,22 @@ func TestByteRatesInACluster(t *testing.T) {
 		require.Regexp(t, want, metrics)
 	}
 
-	setQuota(t, c.root, api.QuotaEntity{ClientID: "slow"}, api.ConsumerByteRate, 1)
-	c.led.stop()
-	c.led = c.leader()
-	follower.as("writer").want(http.StatusOK, route, body)
-	require.Contains(t, follower.as("writer").want(http.StatusTooManyRequests, route, body), "producer_byte_rate")
+	servertest.SetQuota(t, c.Root, api.QuotaEntity{ClientID: "slow"}, api.ConsumerByteRate, 1)
+	c.Led.Shutdown()
+	c.Led = c.Leader()
+	follower.As("writer").Want(http.StatusOK, route, body)
+	require.Contains(t, follower.As("writer").Want(http.StatusTooManyRequests, route, body), "producer_byte_rate")
 	for _, id := range []string{"slow", "fast"} {
-		r := idleFetch(0)
+		r := servertest.IdleFetch(0)
 		r.SessionEpoch, r.Topics[0].Topic = -1, "mine"
 		r.Topics[0].Partitions[0].Default()
 		r.Topics[0].Partitions[0].FetchOffset = 1
-		a, err := r.RequestWith(t.Context(), c.kafka("reader", kgo.ClientID(id)).SeedBrokers()[0])
+		a, err := r.RequestWith(t.Context(), c.Kafka("reader", kgo.ClientID(id)).SeedBrokers()[0])
 		require.NoError(t, err)
 		require.Equal(t, id == "slow", a.ThrottleMillis > 0)
 	}
-	list := decoded[api.ClientList](t, newAPI(t, c.led.addr).as("root").want(http.StatusOK, "GET /v1/clients", ""))
+	list := servertest.Decoded[api.ClientList](t,
+		servertest.NewAPI(t, c.Led.Address).As("root").Want(http.StatusOK, "GET /v1/clients", ""))
 	require.True(t, slices.ContainsFunc(list.Clients, func(c api.Client) bool {
 		return c.User == "reader" && c.ClientID == "fast" && strings.HasPrefix(c.Software, "kgo/") && c.OutRate > c.InRate
 	}), "%+v", list)
@@ -369,11 +354,12 @@ func TestByteRatesInACluster(t *testing.T) {
 
 func TestQuotasNeedUsers(t *testing.T) {
 	t.Parallel()
-	addr, s, _ := start(t, storage.Options{})
+	addr, s, _ := servertest.Start(t, storage.Options{})
 	q := api.Quota{QuotaEntity: api.QuotaEntity{Prefix: "a"}, Name: api.StoredBytes, Value: 1}
-	for _, o := range []client.Options{withKey(t, s.member.opts.Dir, nil), {}} {
-		_, err := client.Call(t.Context(), connect(t, addr, o), api.SetQuotas, api.QuotaChanges{Quotas: []api.Quota{q}})
+	for _, o := range []client.Options{servertest.WithKey(t, s.Options.Dir, nil), {}} {
+		_, err := client.Call(t.Context(), servertest.Connect(t, addr, o), api.SetQuotas,
+			api.QuotaChanges{Quotas: []api.Quota{q}})
 		require.ErrorContains(t, err, "only a cluster with users")
 	}
-	newPeer(t, addr).append("still without authentication")
+	servertest.NewPeer(t, addr).Append("still without authentication")
 }

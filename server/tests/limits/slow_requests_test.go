@@ -1,4 +1,4 @@
-package server
+package limits_test
 
 import (
 	"net/http"
@@ -17,13 +17,14 @@ import (
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/limit"
+	"github.com/zue-log/zue/server/internal/servertest"
 	"github.com/zue-log/zue/storage"
 )
 
 // occupy takes all slots of an owner for scans and changes, until the end of the test.
-func (s *instance) occupy(t *testing.T, owner string) {
+func occupy(s *servertest.Instance, t *testing.T, owner string) {
 	for gate, slots := range map[*limit.Semaphore]int{
-		s.broker.Limits.Scans: limit.MaxScans, s.broker.Limits.Changes: limit.MaxChanges,
+		s.Broker.Limits.Scans: limit.MaxScans, s.Broker.Limits.Changes: limit.MaxChanges,
 	} {
 		for range slots {
 			leave, err := gate.Enter(t.Context(), owner)
@@ -36,47 +37,54 @@ func (s *instance) occupy(t *testing.T, owner string) {
 // A user's scans and changes do not delay another user.
 func TestSlowRequestsOfOneUser(t *testing.T) {
 	t.Parallel()
-	c := startSecure(t, 1, false, func(s *broker.Options) { s.Limits.Timeouts.Frame = 500 * time.Millisecond })
-	require.NoError(t, c.root.Grant(t.Context(), "User:writer", api.ACL{Permission: api.PermissionAdmin, Pattern: "mi*"}))
-	c.led.current.occupy(t, "writer")
-	busy, other := c.connectAs(c.led, "writer"), c.connectAs(c.led, "root")
-	for _, m := range []message{
-		callOf(api.GetStatus, api.None{}), callOf(api.LookUpTopics, api.TopicLookup{}), wire.OffsetForTimeRequest{Partition: c.partitions["mine"]},
-		callOf(api.ChangeTopics, api.TopicChanges{Changes: []api.TopicChange{{Op: api.CreateTopic, Name: "mine2", Partitions: 1}}}),
-		callOf(api.SetPassword, api.Password{User: "writer", Credentials: scram.NewCredentials("another password")}),
+	c := servertest.StartSecure(t, 1, false, func(s *broker.Options) {
+		s.Limits.Timeouts.Frame = 500 * time.Millisecond
+	})
+	require.NoError(t,
+		c.Root.Grant(t.Context(), "User:writer", api.ACL{Permission: api.PermissionAdmin, Pattern: "mi*"}))
+	occupy(c.Led.Instance(), t, "writer")
+	busy, other := c.ConnectAs(c.Led, "writer"), c.ConnectAs(c.Led, "root")
+	for _, m := range []servertest.Message{
+		servertest.CallOf(api.GetStatus, api.None{}), servertest.CallOf(api.LookUpTopics, api.TopicLookup{}),
+		wire.OffsetForTimeRequest{Partition: c.Partitions["mine"]},
+		servertest.CallOf(api.ChangeTopics,
+			api.TopicChanges{Changes: []api.TopicChange{{Op: api.CreateTopic, Name: "mine2", Partitions: 1}}}),
+		servertest.CallOf(api.SetPassword,
+			api.Password{User: "writer", Credentials: scram.NewCredentials("another password")}),
 	} {
-		busy.send(m)
-		require.Contains(t, busy.refused(wire.CodeOverloaded), "too many slow requests", "%T", m)
-		other.send(m)
-		require.NotEqual(t, wire.TypeError, other.frame().Type, "%T", m)
+		busy.Send(m)
+		require.Contains(t, busy.Refused(wire.CodeOverloaded), "too many slow requests", "%T", m)
+		other.Send(m)
+		require.NotEqual(t, wire.TypeError, other.Frame().Type, "%T", m)
 	}
-	require.GreaterOrEqual(t, c.led.current.reached("busy_user"), uint64(5))
+	require.GreaterOrEqual(t, c.Led.Instance().Reached("busy_user"), uint64(5))
 }
 
 func TestSlowKafkaRequests(t *testing.T) {
 	t.Parallel()
-	addr, s, _ := start(t, storage.Options{}, func(s *broker.Options) {
+	addr, s, _ := servertest.Start(t, storage.Options{}, func(s *broker.Options) {
 		s.Limits.Timeouts.Frame = 500 * time.Millisecond
 	})
-	c := dial(t, addr)
-	require.NoError(t, commitOffset(t, c, "g", 1))
-	s.occupy(t, "127.0.0.1/32")
-	require.Equal(t, kerr.RequestTimedOut.Code, createTopic(t, c, "t").ErrorCode)
-	deleted := askKafka[*kmsg.DeleteGroupsResponse](t, c, &kmsg.DeleteGroupsRequest{Groups: []string{"g"}})
+	c := servertest.Dial(t, addr)
+	require.NoError(t, servertest.CommitOffset(t, c, "g", 1))
+	occupy(s, t, "127.0.0.1/32")
+	require.Equal(t, kerr.RequestTimedOut.Code, servertest.CreateTopic(t, c, "t").ErrorCode)
+	deleted := servertest.AskKafka[*kmsg.DeleteGroupsResponse](t, c, &kmsg.DeleteGroupsRequest{Groups: []string{"g"}})
 	require.Equal(t, kerr.CoordinatorNotAvailable.Code, deleted.Groups[0].ErrorCode)
-	joined := askKafka[*kmsg.JoinGroupResponse](t, c, &kmsg.JoinGroupRequest{Group: "g"})
+	joined := servertest.AskKafka[*kmsg.JoinGroupResponse](t, c, &kmsg.JoinGroupRequest{Group: "g"})
 	require.Equal(t, kerr.CoordinatorNotAvailable.Code, joined.ErrorCode)
-	found := askKafka[*kmsg.ListOffsetsResponse](t, c, &kmsg.ListOffsetsRequest{Topics: []kmsg.ListOffsetsRequestTopic{
-		{Topic: "default", Partitions: []kmsg.ListOffsetsRequestTopicPartition{{Timestamp: 1}}},
-		{Topic: wire.OffsetsTopic, Partitions: []kmsg.ListOffsetsRequestTopicPartition{{Timestamp: -1}}},
-	}}).Topics
+	found := servertest.AskKafka[*kmsg.ListOffsetsResponse](t, c,
+		&kmsg.ListOffsetsRequest{Topics: []kmsg.ListOffsetsRequestTopic{
+			{Topic: "default", Partitions: []kmsg.ListOffsetsRequestTopicPartition{{Timestamp: 1}}},
+			{Topic: wire.OffsetsTopic, Partitions: []kmsg.ListOffsetsRequestTopicPartition{{Timestamp: -1}}},
+		}}).Topics
 	require.Equal(t, []int16{kerr.RequestTimedOut.Code, 0},
 		[]int16{found[0].Partitions[0].ErrorCode, found[1].Partitions[0].ErrorCode})
 	for _, r := range []kmsg.Request{
 		&kmsg.MetadataRequest{Version: 8}, &kmsg.OffsetFetchRequest{Version: 5, Group: "g"},
 	} {
-		c := dial(t, addr)
-		sendKafka(t, c, r)
+		c := servertest.Dial(t, addr)
+		servertest.SendKafka(t, c, r)
 		_, err := c.Read(make([]byte, 1))
 		require.EqualError(t, err, "EOF", "%T", r)
 	}
@@ -87,7 +95,7 @@ func TestScrapesOfOneUser(t *testing.T) {
 	t.Parallel()
 	var blocked atomic.Bool
 	resume := make(chan struct{})
-	c := startSecure(t, 1, false, func(s *broker.Options) {
+	c := servertest.StartSecure(t, 1, false, func(s *broker.Options) {
 		s.Limits.Timeouts.Unauthenticated = time.Hour // all authentications wait for each other
 		describe := s.Describe
 		s.Describe = func(st *api.Status) {
@@ -97,9 +105,9 @@ func TestScrapesOfOneUser(t *testing.T) {
 			describe(st)
 		}
 	})
-	require.NoError(t, c.root.AssignRole(t.Context(), "reader", api.MonitorRole))
+	require.NoError(t, c.Root.AssignRole(t.Context(), "reader", api.MonitorRole))
 	scrape := func(user string) int {
-		r, err := http.Get("http://" + user + ":password%20of%20" + user + "@" + c.led.addr + "/metrics")
+		r, err := http.Get("http://" + user + ":password%20of%20" + user + "@" + c.Led.Address + "/metrics")
 		if err != nil {
 			return 0
 		}
@@ -117,24 +125,25 @@ func TestScrapesOfOneUser(t *testing.T) {
 	require.Equal(t, http.StatusServiceUnavailable, <-codes, "the user has its share")
 	blocked.Store(false)
 	require.Equal(t, http.StatusOK, scrape("root"))
-	require.NotZero(t, c.led.current.reached("busy_user"))
+	require.NotZero(t, c.Led.Instance().Reached("busy_user"))
 }
 
 // A user that creates and deletes topics cannot use up the numbers of partitions.
 func TestPartitionRate(t *testing.T) {
 	t.Parallel()
-	c := startSecure(t, 1, false, func(s *broker.Options) { s.Limits.Created = limit.NewRate(1, 15_000) })
-	require.NoError(t, c.root.Grant(t.Context(), "User:writer", api.ACL{Permission: api.PermissionAdmin, Pattern: "mi*"}))
-	writer := connect(t, c.led.addr, c.as("writer"))
+	c := servertest.StartSecure(t, 1, false, func(s *broker.Options) { s.Limits.Created = limit.NewRate(1, 15_000) })
+	require.NoError(t,
+		c.Root.Grant(t.Context(), "User:writer", api.ACL{Permission: api.PermissionAdmin, Pattern: "mi*"}))
+	writer := servertest.Connect(t, c.Led.Address, c.As("writer"))
 	for range 2 {
 		require.NoError(t, writer.CreateTopics(t.Context(), 10_000, "mill"))
 		require.NoError(t, writer.DeleteTopics(t.Context(), "mill"))
 	}
-	requireCode(t, wire.CodeInvalidTopic, writer.CreateTopics(t.Context(), 1, "mill"))
-	_, err := kadm.NewClient(c.kafka("writer")).CreateTopic(t.Context(), 1, -1, nil, "mill")
+	servertest.RequireCode(t, wire.CodeInvalidTopic, writer.CreateTopics(t.Context(), 1, "mill"))
+	_, err := kadm.NewClient(c.Kafka("writer")).CreateTopic(t.Context(), 1, -1, nil, "mill")
 	require.ErrorIs(t, err, kerr.InvalidTopicException)
-	require.EqualValues(t, 2, c.led.current.reached("partitions"))
-	require.NoError(t, c.root.CreateTopics(t.Context(), 10_000, "a", "b"))
-	require.NoError(t, c.root.CreateTopics(t.Context(), 1, "mill"))
+	require.EqualValues(t, 2, c.Led.Instance().Reached("partitions"))
+	require.NoError(t, c.Root.CreateTopics(t.Context(), 10_000, "a", "b"))
+	require.NoError(t, c.Root.CreateTopics(t.Context(), 1, "mill"))
 	require.NoError(t, writer.DeleteTopics(t.Context(), "mill"))
 }

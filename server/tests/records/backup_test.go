@@ -1,4 +1,4 @@
-package server
+package records_test
 
 import (
 	"bytes"
@@ -15,44 +15,34 @@ import (
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/server/internal/broker"
+	"github.com/zue-log/zue/server/internal/servertest"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/inspect"
 	"github.com/zue-log/zue/storage/vfs"
 )
 
-// snapshot requests a snapshot.
-func (p *peer) snapshot() wire.SnapshotResponse {
-	p.t.Helper()
-	p.send(wire.SnapshotRequest{})
-	f := p.frame()
-	require.Equal(p.t, wire.TypeSnapshotResponse, f.Type, "%s", f.Payload)
-	m, err := wire.Parse[wire.SnapshotResponse](f.Payload)
-	require.NoError(p.t, err)
-	return m
-}
-
 func TestSnapshotOverTheWire(t *testing.T) {
 	t.Parallel()
-	addr, s, log := start(t, storage.Options{SegmentBytes: storage.MinSegmentBytes})
+	addr, s, log := servertest.Start(t, storage.Options{SegmentBytes: storage.MinSegmentBytes})
 	value := make([]byte, 5000)
 	for range 20 {
-		s.append(t, storage.Record{Value: value})
+		s.Append(t, storage.Record{Value: value})
 	}
-	p := newPeer(t, addr)
-	p.send(wire.SnapshotReadRequest{Length: 1})
-	require.Contains(t, p.refused(wire.CodeInvalidMessage), "without a snapshot request")
+	p := servertest.NewPeer(t, addr)
+	p.Send(wire.SnapshotReadRequest{Length: 1})
+	require.Contains(t, p.Refused(wire.CodeInvalidMessage), "without a snapshot request")
 
-	m := p.snapshot()
+	m := p.Snapshot()
 	require.EqualValues(t, 20, m.End)
-	s.append(t, storage.Record{Value: value}) // not in the snapshot
+	s.Append(t, storage.Record{Value: value}) // not in the snapshot
 	dir := t.TempDir()
 	for i, f := range m.Files {
 		half := uint32(f.Size / 2)
-		p.send(wire.SnapshotReadRequest{File: uint32(i), Length: half})
-		p.send(wire.SnapshotReadRequest{File: uint32(i), Offset: uint64(half), Length: uint32(f.Size) - half})
+		p.Send(wire.SnapshotReadRequest{File: uint32(i), Length: half})
+		p.Send(wire.SnapshotReadRequest{File: uint32(i), Offset: uint64(half), Length: uint32(f.Size) - half})
 		var b []byte
 		for range 2 {
-			response := p.frame()
+			response := p.Frame()
 			require.Equal(t, wire.TypeSnapshotReadResponse, response.Type)
 			b = append(b, response.Payload...)
 		}
@@ -75,28 +65,28 @@ func TestSnapshotOverTheWire(t *testing.T) {
 		{File: uint32(len(m.Files)), Length: 1}, {File: 1<<32 - 1, Length: 1}, {Offset: 1<<64 - 1, Length: 1}, {Offset: 1 << 63, Length: 1},
 		{File: uint32(len(m.Files) - 1), Offset: last.Size - 1, Length: 2},
 	} {
-		p.send(r)
-		p.refused(wire.CodeInvalidMessage)
+		p.Send(r)
+		p.Refused(wire.CodeInvalidMessage)
 	}
 }
 
 // If the disk cannot read a part of a segment, the client gets zeros, and the session continues.
 func TestBackupOfAFileThatCannotBeRead(t *testing.T) {
 	t.Parallel()
-	addr, s, log := start(t, storage.Options{SegmentBytes: 64 << 10})
+	addr, s, log := servertest.Start(t, storage.Options{SegmentBytes: 64 << 10})
 	for range 40 {
-		s.append(t, storage.Record{Value: make([]byte, 5000)}) // compressed
+		s.Append(t, storage.Record{Value: make([]byte, 5000)}) // compressed
 	}
 	for len(log.Sealed()) == 0 {
 		body := make([]byte, 20_000)
 		_, _ = rand.Read(body)
-		s.append(t, storage.Record{Value: body})
+		s.Append(t, storage.Record{Value: body})
 	}
-	p := newPeer(t, addr)
-	m := p.snapshot()
+	p := servertest.NewPeer(t, addr)
+	m := p.Snapshot()
 	read := wire.SnapshotReadRequest{Length: uint32(m.Files[0].Size)}
-	p.send(read)
-	whole := p.frame()
+	p.Send(read)
+	whole := p.Frame()
 	require.Equal(t, wire.TypeSnapshotReadResponse, whole.Type)
 	want := append([]byte(nil), whole.Payload...)
 	clear(want[len(want)/2:])
@@ -105,55 +95,55 @@ func TestBackupOfAFileThatCannotBeRead(t *testing.T) {
 	require.NoError(t, err)
 	snap.Release()
 	require.NoError(t, os.Truncate(snap.Path(0), int64(len(want)/2)))
-	p.send(read)
-	require.True(t, bytes.Equal(want, p.frame().Payload))
+	p.Send(read)
+	require.True(t, bytes.Equal(want, p.Frame().Payload))
 }
 
 func TestServerEndsBackups(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var tight atomic.Bool
-		connect, s := startInBubble(t, func(s *broker.Options) {
+		connect, s := servertest.StartInBubble(t, func(s *broker.Options) {
 			s.Limits.Timeouts.BackupIdle, s.DiskTight = 200*time.Millisecond, tight.Load
 		})
-		s.append(t, storage.Record{Value: []byte("v")})
+		s.Append(t, storage.Record{Value: []byte("v")})
 		read := wire.SnapshotReadRequest{Length: 8}
 
-		p := peerOn(t, connect())
-		p.snapshot()
+		p := servertest.PeerOn(t, connect())
+		p.Snapshot()
 		for range 8 { // reading keeps it alive
 			time.Sleep(50 * time.Millisecond)
-			p.send(read)
-			require.Equal(t, wire.TypeSnapshotReadResponse, p.frame().Type)
+			p.Send(read)
+			require.Equal(t, wire.TypeSnapshotReadResponse, p.Frame().Type)
 		}
-		require.Eventually(t, func() bool { return s.broker.Usage(1).Backups == 0 }, time.Minute, 10*time.Millisecond)
-		p.send(read)
-		require.Contains(t, p.refused(wire.CodeOverloaded), "has read nothing for 200ms")
+		require.Eventually(t, func() bool { return s.Broker.Usage(1).Backups == 0 }, time.Minute, 10*time.Millisecond)
+		p.Send(read)
+		require.Contains(t, p.Refused(wire.CodeOverloaded), "has read nothing for 200ms")
 
-		p.snapshot()
+		p.Snapshot()
 		tight.Store(true)
-		require.Eventually(t, func() bool { return s.broker.Usage(1).Backups == 0 }, time.Minute, 10*time.Millisecond)
-		p.send(read)
-		require.Contains(t, p.refused(wire.CodeOverloaded), "almost full")
-		p.send(wire.SnapshotRequest{})
-		require.Contains(t, p.refused(wire.CodeLogFull), "almost full")
+		require.Eventually(t, func() bool { return s.Broker.Usage(1).Backups == 0 }, time.Minute, 10*time.Millisecond)
+		p.Send(read)
+		require.Contains(t, p.Refused(wire.CodeOverloaded), "almost full")
+		p.Send(wire.SnapshotRequest{})
+		require.Contains(t, p.Refused(wire.CodeLogFull), "almost full")
 	})
 }
 
 func TestBackupsAreBounded(t *testing.T) {
 	t.Parallel()
-	addr, s, _ := start(t, storage.Options{})
-	var peers []*peer
+	addr, s, _ := servertest.Start(t, storage.Options{})
+	var peers []*servertest.Peer
 	for range broker.MaxBackups {
-		p := newPeer(t, addr)
-		p.snapshot()
+		p := servertest.NewPeer(t, addr)
+		p.Snapshot()
 		peers = append(peers, p)
 	}
-	p := newPeer(t, addr)
-	p.send(wire.SnapshotRequest{})
-	require.Contains(t, p.refused(wire.CodeOverloaded), "4 backups")
-	require.NoError(t, peers[0].c.Close())
-	require.Eventually(t, func() bool { return s.broker.Usage(1).Backups < broker.MaxBackups }, time.Minute,
+	p := servertest.NewPeer(t, addr)
+	p.Send(wire.SnapshotRequest{})
+	require.Contains(t, p.Refused(wire.CodeOverloaded), "4 backups")
+	require.NoError(t, peers[0].Conn.Close())
+	require.Eventually(t, func() bool { return s.Broker.Usage(1).Backups < broker.MaxBackups }, time.Minute,
 		10*time.Millisecond)
-	p.snapshot()
-	require.EqualValues(t, broker.MaxBackups, s.broker.Usage(1).Backups)
+	p.Snapshot()
+	require.EqualValues(t, broker.MaxBackups, s.Broker.Usage(1).Backups)
 }

@@ -1,4 +1,4 @@
-package server
+package records_test
 
 import (
 	"context"
@@ -17,6 +17,8 @@ import (
 	"github.com/zue-log/zue/internal/pki"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication"
+	"github.com/zue-log/zue/server"
+	"github.com/zue-log/zue/server/internal/servertest"
 	"github.com/zue-log/zue/storage/bucket"
 	"github.com/zue-log/zue/tests/harness"
 )
@@ -39,15 +41,15 @@ func TestDoctorReportsExpiringCertificates(t *testing.T) {
 		require.NoError(t, err)
 		dir := t.TempDir()
 		file := func(name string, contents []byte) string {
-			writeFile(t, filepath.Join(dir, name), string(contents))
+			servertest.WriteFile(t, filepath.Join(dir, name), string(contents))
 			return filepath.Join(dir, name)
 		}
-		st := startCluster(t, 1, func(o *MemberOptions) {
-			o.TLS = TLSOptions{
+		st := servertest.StartCluster(t, 1, func(o *server.MemberOptions) {
+			o.TLS = server.TLSOptions{
 				CertFile: file("cert.pem", own.Cert), KeyFile: file("key.pem", own.Key),
 				CAFile: file("ca.pem", ca.Cert), ClientCAFile: file("client-ca.pem", clientCA.Cert),
 			}
-		}).nodes[0].Status()
+		}).Nodes[0].Status()
 		cluster := health.Cluster{Nodes: []health.Node{{ID: 1, Status: &st}}}
 		problems := fmt.Sprint(cluster.Problems())
 		if short == "none" {
@@ -84,10 +86,12 @@ func (b *failingBucket) Put(ctx context.Context, key string, size int64, write f
 func TestDoctorDoesNotBlameBucketForDamagedLog(t *testing.T) {
 	t.Parallel()
 	b := &failingBucket{Dir: bucket.Dir{Path: t.TempDir()}}
-	n := startCluster(t, 1, func(o *MemberOptions) { o.Backup = replication.Backup{Bucket: b, Interval: 100 * time.Millisecond} }).leader()
+	n := servertest.StartCluster(t, 1, func(o *server.MemberOptions) {
+		o.Backup = replication.Backup{Bucket: b, Interval: 100 * time.Millisecond}
+	}).Leader()
 	b.down.Store(true)
-	n.dial().append(strings.Repeat("a", 1000))
-	damage(t, n.dir)
+	n.Dial().Append(strings.Repeat("a", 1000))
+	servertest.Damage(t, n.Dir)
 	b.down.Store(false)
 	var warnings string
 	harness.Eventually(t, "a warning about the upload", func() error {

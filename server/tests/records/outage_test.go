@@ -1,4 +1,4 @@
-package server
+package records_test
 
 import (
 	"strings"
@@ -9,17 +9,18 @@ import (
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/server/internal/broker"
+	"github.com/zue-log/zue/server/internal/servertest"
 	"github.com/zue-log/zue/storage"
 )
 
 // Only failures of the server count. tests/monitoring causes the other reasons.
 func TestReasonsOfFailedAppends(t *testing.T) {
 	t.Parallel()
-	_, in, _ := start(t, storage.Options{})
+	_, in, _ := servertest.Start(t, storage.Options{})
 	fail := func(err error) (counts map[string]uint64, warnings string) {
-		caller := in.broker.System()
-		caller.Append(&broker.Append{Batches: []broker.Batch{{Err: in.broker.Error(err)}}, Done: func() {}})
-		st, counts := in.member.Status(), map[string]uint64{}
+		caller := in.Broker.System()
+		caller.Append(&broker.Append{Batches: []broker.Batch{{Err: in.Broker.Error(err)}}, Done: func() {}})
+		st, counts := in.Member.Status(), map[string]uint64{}
 		for _, r := range st.Refusals {
 			if r.Count > 0 {
 				counts[r.Reason] = r.Count

@@ -1,4 +1,4 @@
-package server
+package records_test
 
 import (
 	"context"
@@ -19,51 +19,34 @@ import (
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/errcode"
+	"github.com/zue-log/zue/server/internal/servertest"
 	"github.com/zue-log/zue/storage"
-	"github.com/zue-log/zue/storage/batch"
 	"github.com/zue-log/zue/storage/vfs"
 	"github.com/zue-log/zue/tests/harness"
 )
 
-// producer requests a producer id.
-func (p *peer) producer() int64 {
-	p.t.Helper()
-	p.send(wire.ProducerRequest{})
-	m, err := wire.Parse[wire.ProducerResponse](p.frame().Payload)
-	require.NoError(p.t, err)
-	return m.ID
-}
-
-// produced returns a batch from a producer.
-func produced(id int64, epoch int16, sequence int32, values ...string) oneBatch {
-	m := encoded(batch.CodecNone, values...)
-	if err := batch.SetProducer(m.Body, id, epoch, sequence); err != nil {
-		panic(err)
-	}
-	m.Checksum = batch.Checksum(m.Body)
-	return m
-}
-
 func TestIdempotentAppend(t *testing.T) {
 	t.Parallel()
-	addr, _, log := start(t, storage.Options{})
-	p := newPeer(t, addr)
-	a, b := p.producer(), p.producer()
+	addr, _, log := servertest.Start(t, storage.Options{})
+	p := servertest.NewPeer(t, addr)
+	a, b := p.Producer(), p.Producer()
 	require.NotEqual(t, a, b)
-	require.Equal(t, receipt{wire.AppendedBatch{First: 0, Count: 2}, 2, 1}, p.batch(produced(a, 0, 0, "a", "b")))
-	require.Equal(t, receipt{wire.AppendedBatch{First: 0, Count: 2, Duplicate: true}, 2, 1},
-		p.batch(produced(a, 0, 0, "a", "b")))
-	require.EqualValues(t, 2, p.batch(produced(b, 0, 0, "c")).First)
-	p.sendBatch(produced(a, 0, 3, "x"))
-	require.Contains(t, p.refused(wire.CodeSequenceGap), "next sequence: 2")
+	require.Equal(t, servertest.Receipt{AppendedBatch: wire.AppendedBatch{First: 0, Count: 2}, Term: 2, Copies: 1},
+		p.Batch(servertest.Produced(a, 0, 0, "a", "b")))
+	require.Equal(t,
+		servertest.Receipt{AppendedBatch: wire.AppendedBatch{First: 0, Count: 2, Duplicate: true}, Term: 2, Copies: 1},
+		p.Batch(servertest.Produced(a, 0, 0, "a", "b")))
+	require.EqualValues(t, 2, p.Batch(servertest.Produced(b, 0, 0, "c")).First)
+	p.SendBatch(servertest.Produced(a, 0, 3, "x"))
+	require.Contains(t, p.Refused(wire.CodeSequenceGap), "next sequence: 2")
 	for i := range int32(6) {
-		require.EqualValues(t, 3+i, p.batch(produced(a, 0, 2+i, "d")).First)
+		require.EqualValues(t, 3+i, p.Batch(servertest.Produced(a, 0, 2+i, "d")).First)
 	}
-	p.sendBatch(produced(a, 0, 0, "a", "b"))
-	p.refused(wire.CodeDuplicateForgotten)
-	require.EqualValues(t, 9, p.batch(produced(a, 1, 0, "e")).First)
-	p.sendBatch(produced(a, 0, 8, "x"))
-	p.refused(wire.CodeProducerFenced)
+	p.SendBatch(servertest.Produced(a, 0, 0, "a", "b"))
+	p.Refused(wire.CodeDuplicateForgotten)
+	require.EqualValues(t, 9, p.Batch(servertest.Produced(a, 1, 0, "e")).First)
+	p.SendBatch(servertest.Produced(a, 0, 8, "x"))
+	p.Refused(wire.CodeProducerFenced)
 	require.EqualValues(t, 10, log.EndOffset())
 }
 
@@ -71,15 +54,15 @@ func TestIdempotentAppendAfterRestart(t *testing.T) {
 	t.Parallel()
 	mem := vfs.NewMem()
 	o := storage.Options{FS: mem, SegmentBytes: storage.MinSegmentBytes}
-	serve := func(f func(p *peer)) {
-		m := startSingle(t, harness.Listen(t).(*net.TCPListener), "d", o)
-		f(newPeer(t, m.Addr().String()))
+	serve := func(f func(p *servertest.Peer)) {
+		m := servertest.StartSingle(t, harness.Listen(t).(*net.TCPListener), "d", o)
+		f(servertest.NewPeer(t, m.Addr().String()))
 		require.NoError(t, m.Stop(context.Background()))
 	}
 	var id int64
-	serve(func(p *peer) {
-		id = p.producer()
-		require.EqualValues(t, 0, p.batch(produced(id, 0, 0, "a")).First)
+	serve(func(p *servertest.Peer) {
+		id = p.Producer()
+		require.EqualValues(t, 0, p.Batch(servertest.Produced(id, 0, 0, "a")).First)
 		// The disk is full: the batch is not in the log, and can be retried.
 		mem.Inject(func(op vfs.Op, _ string) error {
 			if op == vfs.OpAllocate {
@@ -88,15 +71,16 @@ func TestIdempotentAppendAfterRestart(t *testing.T) {
 			return nil
 		})
 		large := string(make([]byte, 3*storage.MinSegmentBytes))
-		p.sendBatch(produced(id, 0, 1, large))
-		require.Contains(t, p.refused(wire.CodeLogFull), "zue-client topic trim")
+		p.SendBatch(servertest.Produced(id, 0, 1, large))
+		require.Contains(t, p.Refused(wire.CodeLogFull), "zue-client topic trim")
 		mem.Inject(nil)
-		require.False(t, p.batch(produced(id, 0, 1, large)).Duplicate)
+		require.False(t, p.Batch(servertest.Produced(id, 0, 1, large)).Duplicate)
 	})
-	serve(func(p *peer) {
-		require.True(t, p.batch(produced(id, 0, 1, string(make([]byte, 3*storage.MinSegmentBytes)))).Duplicate)
-		require.EqualValues(t, 2, p.batch(produced(id, 0, 2, "c")).First)
-		require.NotEqual(t, id, p.producer())
+	serve(func(p *servertest.Peer) {
+		require.True(t,
+			p.Batch(servertest.Produced(id, 0, 1, string(make([]byte, 3*storage.MinSegmentBytes)))).Duplicate)
+		require.EqualValues(t, 2, p.Batch(servertest.Produced(id, 0, 2, "c")).First)
+		require.NotEqual(t, id, p.Producer())
 	})
 }
 
@@ -104,23 +88,25 @@ func TestIdempotentAppendAfterRestart(t *testing.T) {
 // on.
 func TestProducerIDsBelongToUsers(t *testing.T) {
 	t.Parallel()
-	c := startSecure(t, 3, false)
-	follower := c.followers(c.led)[0]
+	c := servertest.StartSecure(t, 3, false)
+	follower := c.Followers(c.Led)[0]
 	issued, err := kmsg.NewPtrInitProducerIDRequest().RequestWith(t.Context(),
-		c.kafka("writer", kgo.SeedBrokers(follower.addr)).SeedBrokers()[0])
+		c.Kafka("writer", kgo.SeedBrokers(follower.Address)).SeedBrokers()[0])
 	require.NoError(t, err)
 	require.NoError(t, kerr.ErrorForCode(issued.ErrorCode))
-	writer, root, mine := c.connectAs(c.led, "writer"), c.connectAs(c.led, "root"), []uint32{c.partitions["mine"]}
-	for _, id := range []int64{root.producer(), issued.ProducerID + 1, issued.ProducerID - 1, 1, math.MaxInt64} {
-		_, errs := responses(t, c.kafka("writer"), produceRequest("mine", producedBy(t, id, 0)))
+	writer, root, mine := c.ConnectAs(c.Led, "writer"), c.ConnectAs(c.Led, "root"), []uint32{c.Partitions["mine"]}
+	for _, id := range []int64{root.Producer(), issued.ProducerID + 1, issued.ProducerID - 1, 1, math.MaxInt64} {
+		_, errs := servertest.ProduceResults(t, c.Kafka("writer"),
+			servertest.ProduceRequest("mine", servertest.ProducedBy(t, id, 0)))
 		require.Equal(t, []error{kerr.UnknownProducerID}, errs)
-		writer.send(firstBatches{id, mine})
-		writer.refused(wire.CodeUnknownProducer)
+		writer.Send(firstBatches{id, mine})
+		writer.Refused(wire.CodeUnknownProducer)
 	}
-	for _, id := range []int64{issued.ProducerID, writer.producer()} {
-		_, errs := responses(t, c.kafka("writer"), produceRequest("mine", producedBy(t, id, 0)))
+	for _, id := range []int64{issued.ProducerID, writer.Producer()} {
+		_, errs := servertest.ProduceResults(t, c.Kafka("writer"),
+			servertest.ProduceRequest("mine", servertest.ProducedBy(t, id, 0)))
 		require.Equal(t, []error{nil}, errs)
-		require.True(t, writer.isDuplicate(firstBatches{id, mine}))
+		require.True(t, isDuplicate(writer, firstBatches{id, mine}))
 	}
 }
 
@@ -132,7 +118,7 @@ type firstBatches struct {
 
 func (f firstBatches) AppendTo(dst []byte) []byte {
 	var m wire.BatchAppendRequest
-	first := produced(f.id, 0, 0, "v")
+	first := servertest.Produced(f.id, 0, 0, "v")
 	for _, n := range f.partitions {
 		m.Batches = append(m.Batches, wire.AppendBatch{Partition: n, Checksum: first.Checksum, Body: first.Body})
 	}
@@ -144,53 +130,53 @@ func (f firstBatches) AppendTo(dst []byte) []byte {
 }
 
 // isDuplicate appends batches, and reports whether the log had them already.
-func (p *peer) isDuplicate(m firstBatches) bool {
-	p.t.Helper()
-	p.send(m)
-	f := p.frame()
-	require.Equal(p.t, wire.TypeBatchAppendResponse, f.Type, "%q", f.Payload)
+func isDuplicate(p *servertest.Peer, m firstBatches) bool {
+	p.T.Helper()
+	p.Send(m)
+	f := p.Frame()
+	require.Equal(p.T, wire.TypeBatchAppendResponse, f.Type, "%q", f.Payload)
 	a, err := wire.Parse[wire.BatchAppendResponse](f.Payload)
-	require.NoError(p.t, err)
+	require.NoError(p.T, err)
 	return a.Batches[0].Duplicate
 }
 
 // A user fills the table of producers with issued ids, in the topic of another user's producer.
 func TestOneUserCannotEvictAnother(t *testing.T) {
 	t.Parallel()
-	c := startSecure(t, 1, false)
-	victim, writer := c.connectAs(c.led, "root"), c.connectAs(c.led, "writer")
-	partitions := victim.create("mixed", 1000)
-	id := victim.producer()
-	require.False(t, victim.isDuplicate(firstBatches{id, partitions[:1]}))
+	c := servertest.StartSecure(t, 1, false)
+	victim, writer := c.ConnectAs(c.Led, "root"), c.ConnectAs(c.Led, "writer")
+	partitions := victim.Create("mixed", 1000)
+	id := victim.Producer()
+	require.False(t, isDuplicate(victim, firstBatches{id, partitions[:1]}))
 	for range catalog.MaxProducers/len(partitions) + 10 {
-		require.False(t, writer.isDuplicate(firstBatches{writer.producer(), partitions}))
+		require.False(t, isDuplicate(writer, firstBatches{writer.Producer(), partitions}))
 	}
-	require.Positive(t, c.led.current.node.Catalog().Producers().Evicted())
+	require.Positive(t, c.Led.Instance().Node.Catalog().Producers().Evicted())
 	for range 2 {
-		victim = c.connectAs(c.led, "root")
-		require.True(t, victim.isDuplicate(firstBatches{id, partitions[:1]}))
-		victim.sendBatch(produced(id, 0, 1, "second"))
-		victim.refused(wire.CodeSequenceGap)
-		c.led.stop()
-		c.led.start()
+		victim = c.ConnectAs(c.Led, "root")
+		require.True(t, isDuplicate(victim, firstBatches{id, partitions[:1]}))
+		victim.SendBatch(servertest.Produced(id, 0, 1, "second"))
+		victim.Refused(wire.CodeSequenceGap)
+		c.Led.Shutdown()
+		c.Led.Start()
 	}
 }
 
 // Several connections send the same batches concurrently, as after retries. Each batch is in the log once.
 func TestConcurrentIdempotentAppends(t *testing.T) {
 	t.Parallel()
-	addr, _, log := start(t, storage.Options{Sync: storage.SyncNever()})
-	id := newPeer(t, addr).producer()
+	addr, _, log := servertest.Start(t, storage.Options{Sync: storage.SyncNever()})
+	id := servertest.NewPeer(t, addr).Producer()
 	const n = 200
 	var mu sync.Mutex
 	firsts := map[int32]uint64{}
 	var wg sync.WaitGroup
 	for range 4 {
-		p := newPeer(t, addr)
+		p := servertest.NewPeer(t, addr)
 		wg.Go(func() {
 			for i := range int32(n) {
-				p.sendBatch(produced(id, 0, i, fmt.Sprint(i)))
-				f := p.frame()
+				p.SendBatch(servertest.Produced(id, 0, i, fmt.Sprint(i)))
+				f := p.Frame()
 				if f.Type == wire.TypeError {
 					e, err := wire.ParseError(f.Payload)
 					if err != nil || e.Code != wire.CodeDuplicateForgotten && e.Code != wire.CodeSequenceGap {
@@ -198,7 +184,7 @@ func TestConcurrentIdempotentAppends(t *testing.T) {
 					}
 					continue
 				}
-				m, err := parseReceipt(f.Payload)
+				m, err := servertest.ParseReceipt(f.Payload)
 				if err != nil {
 					t.Error(err)
 				}
@@ -219,31 +205,31 @@ func TestConcurrentIdempotentAppends(t *testing.T) {
 // If the first batch of a producer fails, the second one must not be appended.
 func TestFirstBatchOfAProducerFails(t *testing.T) {
 	t.Parallel()
-	addr, _, log := start(t, storage.Options{})
-	p := newPeer(t, addr)
-	id := p.producer()
-	first := produced(id, 0, 0, "first")
+	addr, _, log := servertest.Start(t, storage.Options{})
+	p := servertest.NewPeer(t, addr)
+	id := p.Producer()
+	first := servertest.Produced(id, 0, 0, "first")
 	bad := first
 	bad.Checksum ^= 1
-	p.sendBatch(bad)
-	p.sendBatch(produced(id, 0, 1, "second"))
-	p.refused(wire.CodeInvalidMessage)
-	p.refused(wire.CodeSequenceGap)
-	require.EqualValues(t, 0, p.batch(first).First)
+	p.SendBatch(bad)
+	p.SendBatch(servertest.Produced(id, 0, 1, "second"))
+	p.Refused(wire.CodeInvalidMessage)
+	p.Refused(wire.CodeSequenceGap)
+	require.EqualValues(t, 0, p.Batch(first).First)
 	require.EqualValues(t, 1, log.EndOffset())
 }
 
 // A batch with a damaged header is rejected, even if its sequence number is that of a batch in the log.
 func TestDamagedBatchIsNotADuplicate(t *testing.T) {
 	t.Parallel()
-	addr, _, _ := start(t, storage.Options{})
-	p := newPeer(t, addr)
-	id := p.producer()
-	p.batch(produced(id, 0, 0, "a"))
-	m := produced(id, 0, 1, "b")
+	addr, _, _ := servertest.Start(t, storage.Options{})
+	p := servertest.NewPeer(t, addr)
+	id := p.Producer()
+	p.Batch(servertest.Produced(id, 0, 0, "a"))
+	m := servertest.Produced(id, 0, 1, "b")
 	binary.BigEndian.PutUint32(m.Body[32:], 0) // its sequence number, after the checksum
-	p.sendBatch(m)
-	p.refused(wire.CodeInvalidMessage)
+	p.SendBatch(m)
+	p.Refused(wire.CodeInvalidMessage)
 }
 
 // No two producers get the same id, even after a crash that loses unsynced appends.
@@ -252,9 +238,9 @@ func TestProducerIDsAreUniqueAfterACrash(t *testing.T) {
 	mem := vfs.NewMem()
 	o := storage.Options{FS: mem, Sync: storage.SyncNever()}
 	producer := func() int64 {
-		m := startSingle(t, harness.Listen(t).(*net.TCPListener), "d", o)
+		m := servertest.StartSingle(t, harness.Listen(t).(*net.TCPListener), "d", o)
 		defer m.Stop(context.Background())
-		id := newPeer(t, m.Addr().String()).producer()
+		id := servertest.NewPeer(t, m.Addr().String()).Producer()
 		o.FS = mem.Crash(nil) // loses everything that was not synced
 		return id
 	}
@@ -265,16 +251,16 @@ func TestProducerIDsAreUniqueAfterACrash(t *testing.T) {
 // If the leader changes while it answers a request, the refusal names the new leader.
 func TestRefusalAfterAChangeOfLeader(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 3)
-	led := c.leader()
-	n := c.followers(led)[0]
-	n.dial().readIndex() // it knows the leader
+	c := servertest.StartCluster(t, 3)
+	led := c.Leader()
+	n := c.Followers(led)[0]
+	n.Dial().ReadIndex() // it knows the leader
 	// The node refuses these as it would if it had led until now.
-	system := n.current.broker.System()
+	system := n.Instance().Broker.System()
 	trim := broker.Trim{Partition: broker.Numbered(0)}
 	system.Trim(&trim)
-	removed := n.current.broker.Error(n.current.node.Remove(t.Context(), 3))
+	removed := n.Instance().Broker.Error(n.Instance().Node.Remove(t.Context(), 3))
 	for _, err := range []error{trim.Err, removed} {
-		require.Equal(t, led.addr, errcode.Of(err).Leader)
+		require.Equal(t, led.Address, errcode.Of(err).Leader)
 	}
 }

@@ -1,4 +1,4 @@
-package server
+package records_test
 
 import (
 	"encoding/json"
@@ -16,6 +16,8 @@ import (
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/server"
+	"github.com/zue-log/zue/server/internal/servertest"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 )
@@ -25,43 +27,46 @@ import (
 // No client may create or change a reserved topic, or append to it. A forged offset has ended each leader in turn.
 func TestReservedTopics(t *testing.T) {
 	t.Parallel()
-	addr, s, _ := start(t, storage.Options{})
-	p, c := newPeer(t, addr), dial(t, addr)
+	addr, s, _ := servertest.Start(t, storage.Options{})
+	p, c := servertest.NewPeer(t, addr), servertest.Dial(t, addr)
 	for _, name := range []string{
 		wire.UsersTopic, "__zue_", "__zue_future", wire.OffsetsTopic, "__transaction_state", "__share_group_state", "__cluster_metadata",
 	} {
-		p.send(callOf(api.ChangeTopics, api.TopicChanges{Changes: []api.TopicChange{{Op: api.CreateTopic, Name: name, Partitions: 1}}}))
-		require.Equal(t, wire.TypeError, p.frame().Type, name)
-		require.NotZero(t, createTopic(t, c, name).ErrorCode, name)
-		askKafka[*kmsg.MetadataResponse](t, c,
+		p.Send(servertest.CallOf(api.ChangeTopics,
+			api.TopicChanges{Changes: []api.TopicChange{{Op: api.CreateTopic, Name: name, Partitions: 1}}}))
+		require.Equal(t, wire.TypeError, p.Frame().Type, name)
+		require.NotZero(t, servertest.CreateTopic(t, c, name).ErrorCode, name)
+		servertest.AskKafka[*kmsg.MetadataResponse](t, c,
 			&kmsg.MetadataRequest{AllowAutoTopicCreation: true, Topics: []kmsg.MetadataRequestTopic{{Topic: &name}}})
 	}
-	require.Equal(t, 2, s.member.Status().Topics.Count, "the server has created only the topic of offsets")
+	require.Equal(t, 2, s.Member.Status().Topics.Count, "the server has created only the topic of offsets")
 	for _, name := range []string{"__debezium-heartbeat.db", "_schemas", "__zue", "__zuerich"} {
-		p.appendTo(p.create(name, 1)[0], "other names are free")
+		p.AppendTo(p.Create(name, 1)[0], "other names are free")
 	}
 
-	offsets, _ := s.node.Catalog().Lookup(wire.OffsetsTopic)
+	offsets, _ := s.Node.Catalog().Lookup(wire.OffsetsTopic)
 	number := offsets.Partitions[0]
 	record, err := wire.PartitionAppendRequest{Partition: number}.AppendTo(nil)
 	require.NoError(t, err)
-	batches, err := encoded(batch.CodecNone, "v").to(number).AppendTo(nil)
+	batches, err := servertest.Encoded(batch.CodecNone, "v").To(number).AppendTo(nil)
 	require.NoError(t, err)
-	for _, m := range []message{frameOf(record), frameOf(batches), trimOf(wire.OffsetsTopic, 0, 0)} {
-		p.send(m)
-		require.Contains(t, p.refused(wire.CodeInvalidTopic), "only the server may change")
+	for _, m := range []servertest.Message{
+		servertest.FrameOf(record), servertest.FrameOf(batches), servertest.TrimOf(wire.OffsetsTopic, 0, 0),
+	} {
+		p.Send(m)
+		require.Contains(t, p.Refused(wire.CodeInvalidTopic), "only the server may change")
 	}
 	for _, change := range []api.TopicChange{
 		{Op: api.DeleteTopic}, {Op: api.AlterTopic}, {Op: api.GrowTopic, Partitions: 2},
 	} {
 		change.Name = wire.OffsetsTopic
-		p.send(callOf(api.ChangeTopics, api.TopicChanges{Changes: []api.TopicChange{change}}))
-		p.refused(wire.CodeInvalidTopic)
+		p.Send(servertest.CallOf(api.ChangeTopics, api.TopicChanges{Changes: []api.TopicChange{change}}))
+		p.Refused(wire.CodeInvalidTopic)
 	}
 
-	admin := kadm.NewClient(kafkaClient(t, addr))
-	_, errs := responses(t, kafkaClient(t, addr),
-		produceRequest(wire.OffsetsTopic, batch.Append(nil, []storage.Record{{}}, 1)))
+	admin := kadm.NewClient(servertest.KafkaClient(t, addr))
+	_, errs := servertest.ProduceResults(t, servertest.KafkaClient(t, addr),
+		servertest.ProduceRequest(wire.OffsetsTopic, batch.Append(nil, []storage.Record{{}}, 1)))
 	_, deleted := admin.DeleteTopic(t.Context(), wire.OffsetsTopic)
 	grown, err := admin.UpdatePartitions(t.Context(), 2, wire.OffsetsTopic)
 	require.NoError(t, err)
@@ -76,25 +81,25 @@ func TestReservedTopics(t *testing.T) {
 // HTTP shows the records of a compacted partition, whichever layout they have in the log.
 func TestPageOfCompactedTopic(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 1, func(o *MemberOptions) {
+	c := servertest.StartCluster(t, 1, func(o *server.MemberOptions) {
 		o.Storage.SegmentBytes, o.CleanInterval = storage.MinSegmentBytes, 10*time.Millisecond
 	})
-	n := c.nodes[0]
+	n := c.Nodes[0]
 	compact := api.TopicChange{
 		Op: api.AlterTopic, Name: "default", Settings: []api.SettingChange{{Name: "cleanup.policy", Value: "compact"}},
 	}
-	require.Equal(t, []string{""}, n.dial().change(compact))
-	writer := connect(t, n.addr, client.Options{})
-	c.eventually("the removal of the first segment", func() error {
+	require.Equal(t, []string{""}, n.Dial().Change(compact))
+	writer := servertest.Connect(t, n.Address, client.Options{})
+	c.Eventually("the removal of the first segment", func() error {
 		_, err := writer.Append(t.Context(), []byte("key"), make([]byte, 8000))
 		require.NoError(t, err)
-		if n.current.log.FirstOffset() == 0 {
-			return fmt.Errorf("the log ends at %d", n.current.log.EndOffset())
+		if n.Instance().Log.FirstOffset() == 0 {
+			return fmt.Errorf("the log ends at %d", n.Instance().Log.EndOffset())
 		}
 		return nil
 	})
 	for _, from := range []string{"from=start", "since=2001-01-01T00:00:00Z", "order=newest"} {
-		code, body := fetch(t, "http://"+n.addr+"/v1/topics/default/records?"+from)
+		code, body := servertest.Get(t, "http://"+n.Address+"/v1/topics/default/records?"+from)
 		require.Equal(t, http.StatusOK, code, body)
 		var page struct{ Records []struct{ Key string } }
 		require.NoError(t, json.Unmarshal([]byte(body), &page))
@@ -102,24 +107,15 @@ func TestPageOfCompactedTopic(t *testing.T) {
 	}
 }
 
-func createTopicsRequest(count int, partitions int32, validateOnly bool) *kmsg.CreateTopicsRequest {
-	r := &kmsg.CreateTopicsRequest{ValidateOnly: validateOnly}
-	for i := range count {
-		r.Topics = append(r.Topics,
-			kmsg.CreateTopicsRequestTopic{Topic: fmt.Sprint("t", i), NumPartitions: partitions, ReplicationFactor: -1})
-	}
-	return r
-}
-
 // The changes of a request share one entry, also through a follower.
 func TestKafkaChangesShareAnEntry(t *testing.T) {
 	t.Parallel()
-	k := startCluster(t, 3)
-	k.whole(0)
-	led := k.leader()
-	c, log := dial(t, k.followers(led)[0].addr), led.current.log
+	k := servertest.StartCluster(t, 3)
+	k.AwaitWhole(0)
+	led := k.Leader()
+	c, log := servertest.Dial(t, k.Followers(led)[0].Address), led.Instance().Log
 	grow, alter, remove := &kmsg.CreatePartitionsRequest{}, &kmsg.IncrementalAlterConfigsRequest{}, &kmsg.DeleteTopicsRequest{}
-	create := createTopicsRequest(500, 1, false)
+	create := servertest.CreateTopicsRequest(500, 1, false)
 	for _, topic := range create.Topics {
 		grow.Topics = append(grow.Topics, kmsg.CreatePartitionsRequestTopic{Topic: topic.Topic, Count: 2})
 		alter.Resources = append(alter.Resources, kmsg.IncrementalAlterConfigsRequestResource{
@@ -133,7 +129,7 @@ func TestKafkaChangesShareAnEntry(t *testing.T) {
 		partitions int
 	}{{create, 501}, {grow, 1001}, {alter, 1001}, {remove, 1}} {
 		before := log.LastPosition().Index
-		askKafka[kmsg.Response](t, c, step.Request)
+		servertest.AskKafka[kmsg.Response](t, c, step.Request)
 		require.Equal(t, step.partitions, led.Status().Topics.Partitions)
 		require.InDelta(t, 2, log.LastPosition().Index-before, 1,
 			"%T: one entry, and perhaps a checkpoint and a clock entry", step.Request)
@@ -143,44 +139,47 @@ func TestKafkaChangesShareAnEntry(t *testing.T) {
 // validate_only refuses what the change would refuse, and changes nothing.
 func TestKafkaValidateOnly(t *testing.T) {
 	t.Parallel()
-	k := startCluster(t, 3, func(o *MemberOptions) { o.Server.MaxPartitions = 10 })
-	k.whole(0)
-	for _, n := range k.nodes {
-		c := dial(t, n.addr)
+	k := servertest.StartCluster(t, 3, func(o *server.MemberOptions) { o.Server.MaxPartitions = 10 })
+	k.AwaitWhole(0)
+	for _, n := range k.Nodes {
+		c := servertest.Dial(t, n.Address)
 		var codes []int16
-		for _, topic := range askKafka[*kmsg.CreateTopicsResponse](t, c, createTopicsRequest(3, 4, true)).Topics {
+		for _, topic := range servertest.AskKafka[*kmsg.CreateTopicsResponse](t, c,
+			servertest.CreateTopicsRequest(3, 4, true)).Topics {
 			codes = append(codes, topic.ErrorCode)
 		}
 		require.Equal(t, []int16{0, 0, kerr.InvalidTopicException.Code}, codes)
-		grown := askKafka[*kmsg.CreatePartitionsResponse](t, c, &kmsg.CreatePartitionsRequest{
+		grown := servertest.AskKafka[*kmsg.CreatePartitionsResponse](t, c, &kmsg.CreatePartitionsRequest{
 			ValidateOnly: true, Topics: []kmsg.CreatePartitionsRequestTopic{{Topic: "default", Count: 11}},
 		})
 		require.Contains(t, *grown.Topics[0].ErrorMessage, "at most 10 are allowed")
 	}
-	require.Equal(t, 1, k.leader().Status().Topics.Partitions)
+	require.Equal(t, 1, k.Leader().Status().Topics.Partitions)
 }
 
 // Each way to read reports damage, waits for the repair, and tries again.
 func TestEachReadRepairs(t *testing.T) {
 	t.Parallel()
-	k := startCluster(t, 3)
+	k := servertest.StartCluster(t, 3)
 	value := strings.Repeat("a", 100)
-	k.leader().dial().append(value)
-	k.whole(1)
-	n := k.followers(k.leader())[0]
+	k.Leader().Dial().Append(value)
+	k.AwaitWhole(1)
+	n := k.Followers(k.Leader())[0]
 	repaired := 0
 	for name, read := range map[string]func(){
-		"record": func() { require.Equal(t, value, n.dial().value(0)) },
+		"record": func() { require.Equal(t, value, n.Dial().Value(0)) },
 		"fetch": func() {
-			require.Equal(t, []string{value}, valuesOf(t, n.dial().fetch(fetchOne{MaxBytes: 1000}), 0))
+			require.Equal(t, []string{value},
+				servertest.ValuesOf(t, n.Dial().Fetch(servertest.FetchOne{MaxBytes: 1000}), 0))
 		},
 		"search by time": func() {
-			p := n.dial()
-			p.send(wire.OffsetForTimeRequest{Timestamp: 1})
-			require.Equal(t, wire.TypeOffsetForTimeResponse, p.frame().Type)
+			p := n.Dial()
+			p.Send(wire.OffsetForTimeRequest{Timestamp: 1})
+			require.Equal(t, wire.TypeOffsetForTimeResponse, p.Frame().Type)
 		},
 		"ListOffsets": func() {
-			a := askKafka[*kmsg.ListOffsetsResponse](t, dial(t, n.addr), &kmsg.ListOffsetsRequest{Topics: []kmsg.ListOffsetsRequestTopic{
+			a := servertest.AskKafka[*kmsg.ListOffsetsResponse](t, servertest.Dial(t,
+				n.Address), &kmsg.ListOffsetsRequest{Topics: []kmsg.ListOffsetsRequestTopic{
 				{
 					Topic:      "default",
 					Partitions: []kmsg.ListOffsetsRequestTopicPartition{{Timestamp: 1, CurrentLeaderEpoch: -1}},
@@ -190,7 +189,8 @@ func TestEachReadRepairs(t *testing.T) {
 			require.Positive(t, a.Topics[0].Partitions[0].Timestamp)
 		},
 		"Kafka's fetch": func() {
-			a := askKafka[*kmsg.FetchResponse](t, dial(t, n.addr), &kmsg.FetchRequest{Topics: []kmsg.FetchRequestTopic{
+			a := servertest.AskKafka[*kmsg.FetchResponse](t, servertest.Dial(t,
+				n.Address), &kmsg.FetchRequest{Topics: []kmsg.FetchRequestTopic{
 				{
 					Topic:      "default",
 					Partitions: []kmsg.FetchRequestTopicPartition{{CurrentLeaderEpoch: -1, LastFetchedEpoch: -1}},
@@ -199,15 +199,15 @@ func TestEachReadRepairs(t *testing.T) {
 			require.Contains(t, string(a.Topics[0].Partitions[0].RecordBatches), value)
 		},
 		"HTTP": func() {
-			_, body := fetch(t, "http://"+n.addr+"/v1/topics/default/records")
+			_, body := servertest.Get(t, "http://"+n.Address+"/v1/topics/default/records")
 			require.Contains(t, body, value)
 		},
 		"HTTP backwards": func() {
-			_, body := fetch(t, "http://"+n.addr+"/v1/topics/default/records?order=newest&limit=1000")
+			_, body := servertest.Get(t, "http://"+n.Address+"/v1/topics/default/records?order=newest&limit=1000")
 			require.Contains(t, body, value)
 		},
 	} {
-		damage(t, n.dir)
+		servertest.Damage(t, n.Dir)
 		read()
 		repaired++
 		require.EqualValues(t, repaired, n.Status().Cluster.Repaired, name)
@@ -217,37 +217,37 @@ func TestEachReadRepairs(t *testing.T) {
 // A fetch finds damage also in a long entry that was read before.
 func TestFetchVerifiesEachTime(t *testing.T) {
 	t.Parallel()
-	k := startCluster(t, 3)
-	p, value := k.leader().dial(), strings.Repeat("a", 10_000)
-	p.append(value)
-	k.whole(1)
+	k := servertest.StartCluster(t, 3)
+	p, value := k.Leader().Dial(), strings.Repeat("a", 10_000)
+	p.Append(value)
+	k.AwaitWhole(1)
 	for range 2 {
-		require.Equal(t, []string{value}, valuesOf(t, p.fetch(fetchOne{MaxBytes: 1}), 0))
-		damage(t, k.leader().dir)
+		require.Equal(t, []string{value}, servertest.ValuesOf(t, p.Fetch(servertest.FetchOne{MaxBytes: 1}), 0))
+		servertest.Damage(t, k.Leader().Dir)
 	}
 }
 
 // Forwarded requests use the connections between the nodes, so they need no slot among the leader's clients.
 func TestForwardingNeedsNoConnection(t *testing.T) {
 	t.Parallel()
-	k := startCluster(t, 3, func(o *MemberOptions) { o.Server.MaxConnections = 3 })
-	k.whole(0)
-	led := k.leader()
+	k := servertest.StartCluster(t, 3, func(o *server.MemberOptions) { o.Server.MaxConnections = 3 })
+	k.AwaitWhole(0)
+	led := k.Leader()
 	for led.Status().Connections < 3 {
-		led.dial().readIndex()
+		led.Dial().ReadIndex()
 	}
-	c := dial(t, k.followers(led)[0].addr)
-	require.Zero(t, askKafka[*kmsg.InitProducerIDResponse](t, c, &kmsg.InitProducerIDRequest{}).ErrorCode)
-	require.Zero(t, createTopic(t, c, "t").ErrorCode)
-	require.Equal(t, kerr.TopicAlreadyExists.Code, createTopic(t, c, "t").ErrorCode)
+	c := servertest.Dial(t, k.Followers(led)[0].Address)
+	require.Zero(t, servertest.AskKafka[*kmsg.InitProducerIDResponse](t, c, &kmsg.InitProducerIDRequest{}).ErrorCode)
+	require.Zero(t, servertest.CreateTopic(t, c, "t").ErrorCode)
+	require.Equal(t, kerr.TopicAlreadyExists.Code, servertest.CreateTopic(t, c, "t").ErrorCode)
 }
 
 // HTTP lists only the topics that the other protocols would.
 func TestHTTPListsOnlyDescribableTopics(t *testing.T) {
 	t.Parallel()
-	c := startSecure(t, 1, false)
+	c := servertest.StartSecure(t, 1, false)
 	for _, query := range []string{"", "?search=_", "?search=t"} {
-		_, body := fetch(t, "http://reader:password%20of%20reader@"+c.led.addr+"/v1/topics"+query)
+		_, body := servertest.Get(t, "http://reader:password%20of%20reader@"+c.Led.Address+"/v1/topics"+query)
 		require.Equal(t, query == "", strings.Contains(body, `"mine"`), body)
 		require.NotContains(t, body, "theirs")
 		require.NotContains(t, body, wire.UsersTopic)

@@ -1,4 +1,4 @@
-package server
+package records_test
 
 import (
 	"bytes"
@@ -13,6 +13,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/zue-log/zue/replication/rebuild"
+	"github.com/zue-log/zue/server"
+	"github.com/zue-log/zue/server/internal/servertest"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/tests/harness"
 )
@@ -38,9 +40,9 @@ func TestScrubLogsDamage(t *testing.T) {
 	require.NoError(t, f.Close())
 
 	var out harness.Output
-	m, err := StartMember(MemberOptions{
+	m, err := server.StartMember(server.MemberOptions{
 		Dir: dir, Listener: harness.Listen(t).(*net.TCPListener),
-		Server: Options{ScrubInterval: time.Millisecond, Logger: slog.New(slog.NewTextHandler(&out, nil))},
+		Server: server.Options{ScrubInterval: time.Millisecond, Logger: slog.New(slog.NewTextHandler(&out, nil))},
 	})
 	require.NoError(t, err)
 	require.Eventually(t, func() bool { return bytes.Contains([]byte(out.String()), []byte("damaged=1")) }, time.Minute,
@@ -54,14 +56,14 @@ func TestScrubLogsDamage(t *testing.T) {
 // A node of a cluster repairs the damage that its scrub finds.
 func TestScrubRepairsDamage(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 3, func(o *MemberOptions) { o.Server.ScrubInterval = 10 * time.Millisecond })
-	p := c.leader().dial()
+	c := servertest.StartCluster(t, 3, func(o *server.MemberOptions) { o.Server.ScrubInterval = 10 * time.Millisecond })
+	p := c.Leader().Dial()
 	for range 100 {
-		p.append(strings.Repeat("a", 1000))
+		p.Append(strings.Repeat("a", 1000))
 	}
-	c.whole(100)
-	n := c.followers(c.leader())[0]
-	damage(t, n.dir)
+	c.AwaitWhole(100)
+	n := c.Followers(c.Leader())[0]
+	servertest.Damage(t, n.Dir)
 	require.Eventually(t, func() bool { st := n.Status(); return st.Cluster.Repaired > 0 && st.Cluster.Damaged == 0 },
 		time.Minute, 5*time.Millisecond)
 }
@@ -69,16 +71,16 @@ func TestScrubRepairsDamage(t *testing.T) {
 // The status reports damage of which no running node has a good copy.
 func TestFailedRepairIsReported(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 3, func(o *MemberOptions) { o.Conf.ElectionTimeout = time.Second })
-	led := c.leader()
-	led.dial().append(strings.Repeat("a", 1000))
-	c.whole(1)
-	for _, n := range c.followers(led) {
-		n.stop()
+	c := servertest.StartCluster(t, 3, func(o *server.MemberOptions) { o.Conf.ElectionTimeout = time.Second })
+	led := c.Leader()
+	led.Dial().Append(strings.Repeat("a", 1000))
+	c.AwaitWhole(1)
+	for _, n := range c.Followers(led) {
+		n.Shutdown()
 	}
-	damage(t, led.dir)
-	led.current.broker.Scrub()
-	require.Eventually(t, func() bool { return led.Status().Cluster.Damaged == 0 && led.current.node.Damage() == 0 },
-		patience, 5*time.Millisecond)
+	servertest.Damage(t, led.Dir)
+	led.Instance().Broker.Scrub()
+	require.Eventually(t, func() bool { return led.Status().Cluster.Damaged == 0 && led.Instance().Node.Damage() == 0 },
+		servertest.Patience, 5*time.Millisecond)
 	require.Contains(t, strings.Join(led.Status().Warnings, "\n"), "could not repair")
 }

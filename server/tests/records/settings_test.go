@@ -1,4 +1,4 @@
-package server
+package records_test
 
 import (
 	"fmt"
@@ -14,6 +14,8 @@ import (
 
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/server"
+	"github.com/zue-log/zue/server/internal/servertest"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 )
@@ -41,7 +43,7 @@ func sendBatch(t *testing.T, to *client.Partition, r client.Record) (refused err
 // The comparison with Kafka checks the same rules in Kafka's protocol.
 func TestRulesForRecords(t *testing.T) {
 	t.Parallel()
-	n := startCluster(t, 1).leader()
+	n := servertest.StartCluster(t, 1).Leader()
 	refused := func(reason string, err error) {
 		t.Helper()
 		var e *wire.Error
@@ -49,7 +51,7 @@ func TestRulesForRecords(t *testing.T) {
 		require.Equal(t, wire.CodeSerialization, e.Code)
 		require.Contains(t, e.Message, reason)
 	}
-	p := partitionWith(t, n.addr, "users",
+	p := partitionWith(t, n.Address, "users",
 		client.Settings{"cleanup.policy": "compact, delete", "message.timestamp.before.max.ms": "3600000"})
 	_, err := p.Append(t.Context(), nil, []byte("v"))
 	refused("each record needs a key", err)
@@ -60,29 +62,30 @@ func TestRulesForRecords(t *testing.T) {
 	offset, err := p.Append(t.Context(), []byte{}, nil)
 	require.NoError(t, err)
 	require.Zero(t, offset)
-	require.EqualValues(t, 4, n.current.broker.Usage(1).RefusedBatches)
+	require.EqualValues(t, 4, n.Instance().Broker.Usage(1).RefusedBatches)
 }
 
 func TestRefusalsAreLogged(t *testing.T) {
 	t.Parallel()
-	n := startCluster(t, 1).leader()
-	partitionWith(t, n.addr, "users", client.Settings{"cleanup.policy": "compact"})
-	c, began := dial(t, n.addr), time.Now().Unix()
+	n := servertest.StartCluster(t, 1).Leader()
+	partitionWith(t, n.Address, "users", client.Settings{"cleanup.policy": "compact"})
+	c, began := servertest.Dial(t, n.Address), time.Now().Unix()
 	for range 50 {
-		askKafka[*kmsg.ProduceResponse](t, c, produceRequest("users", batch.Append(nil, []storage.Record{{}}, 1)))
+		servertest.AskKafka[*kmsg.ProduceResponse](t, c,
+			servertest.ProduceRequest("users", batch.Append(nil, []storage.Record{{}}, 1)))
 	}
-	require.Regexp(t, `refused a batch.* topic=users .*record 0: the topic is compacted`, n.log.String())
-	require.LessOrEqual(t, int64(strings.Count(n.log.String(), "refused a batch")), time.Now().Unix()-began+1)
+	require.Regexp(t, `refused a batch.* topic=users .*record 0: the topic is compacted`, n.Log.String())
+	require.LessOrEqual(t, int64(strings.Count(n.Log.String(), "refused a batch")), time.Now().Unix()-began+1)
 }
 
 func TestLogAppendTime(t *testing.T) {
 	t.Parallel()
-	n, began := startCluster(t, 1).leader(), time.Now().Truncate(time.Millisecond)
-	p := partitionWith(t, n.addr, "orders", client.Settings{"message.timestamp.type": "LogAppendTime"})
+	n, began := servertest.StartCluster(t, 1).Leader(), time.Now().Truncate(time.Millisecond)
+	p := partitionWith(t, n.Address, "orders", client.Settings{"message.timestamp.type": "LogAppendTime"})
 	_, err := p.Append(t.Context(), nil, []byte("single"))
 	require.NoError(t, err)
 	require.NoError(t, sendBatch(t, p, client.Record{Timestamp: 5}))
-	consumer := kafkaClient(t, n.addr, kgo.ConsumeTopics("orders"),
+	consumer := servertest.KafkaClient(t, n.Address, kgo.ConsumeTopics("orders"),
 		kgo.ConsumeResetOffset(kgo.NewOffset().AfterMilli(began.UnixMilli())))
 	for count := 0; count < 2; {
 		fetches := consumer.PollFetches(t.Context())
@@ -97,18 +100,18 @@ func TestLogAppendTime(t *testing.T) {
 
 func TestRetentionBytesIsALowerBound(t *testing.T) {
 	t.Parallel()
-	k := startCluster(t, 1, func(o *MemberOptions) { o.CleanInterval = 10 * time.Millisecond })
-	n := k.leader()
-	p := partitionWith(t, n.addr, "orders", client.Settings{"retention.bytes": "100000"})
+	k := servertest.StartCluster(t, 1, func(o *server.MemberOptions) { o.CleanInterval = 10 * time.Millisecond })
+	n := k.Leader()
+	p := partitionWith(t, n.Address, "orders", client.Settings{"retention.bytes": "100000"})
 	for _, size := range []int{1, 200_000, 5000} {
 		_, err := p.Append(t.Context(), nil, make([]byte, size))
 		require.NoError(t, err)
 	}
 	start := func() uint64 {
-		_, start, _ := n.current.node.Catalog().Policy(p.Number())
+		_, start, _ := n.Instance().Node.Catalog().Policy(p.Number())
 		return start
 	}
-	k.eventually("retention", func() error {
+	k.Eventually("retention", func() error {
 		if start() == 0 {
 			return fmt.Errorf("partition %d starts at offset 0", p.Number())
 		}
@@ -119,113 +122,103 @@ func TestRetentionBytesIsALowerBound(t *testing.T) {
 
 func TestRetentionFlagNeedsAMajority(t *testing.T) {
 	t.Parallel()
-	for name, setFlag := range map[string]func(*MemberOptions){
-		"age":  func(o *MemberOptions) { o.RetentionAge = time.Millisecond },
-		"size": func(o *MemberOptions) { o.RetentionBytes = 1000 },
+	for name, setFlag := range map[string]func(*server.MemberOptions){
+		"age":  func(o *server.MemberOptions) { o.RetentionAge = time.Millisecond },
+		"size": func(o *server.MemberOptions) { o.RetentionBytes = 1000 },
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			k := startCluster(t, 3, func(o *MemberOptions) {
+			k := servertest.StartCluster(t, 3, func(o *server.MemberOptions) {
 				o.CleanInterval = 10 * time.Millisecond
 				o.Conf.Static = true // node 1 leads
 				if o.Self == 1 {
 					setFlag(o)
 				}
 			})
-			leader := k.leader()
-			require.EqualValues(t, 1, leader.id)
+			leader := k.Leader()
+			require.EqualValues(t, 1, leader.ID)
 			fill := func(topic string, settings client.Settings) (expired func() error) {
-				p := partitionWith(t, leader.addr, topic, settings)
+				p := partitionWith(t, leader.Address, topic, settings)
 				for range 2 {
 					_, err := p.Append(t.Context(), nil, make([]byte, 2000))
 					require.NoError(t, err)
 				}
 				return func() error {
-					if _, start, _ := leader.current.node.Catalog().Policy(p.Number()); start == 0 {
+					if _, start, _ := leader.Instance().Node.Catalog().Policy(p.Number()); start == 0 {
 						return fmt.Errorf("topic %s has all its records", topic)
 					}
 					return nil
 				}
 			}
 			expiredByDefault := fill("orders", nil)
-			k.eventually("the retention of a topic with its own settings",
+			k.Eventually("the retention of a topic with its own settings",
 				fill("logs", client.Settings{"retention.ms": "1", "retention.bytes": "-1"}))
 			require.Error(t, expiredByDefault(), "the flag of one node has deleted records")
-			require.Contains(t, leader.log.String(), "retention waits")
-			a := newAPI(t, leader.addr)
-			require.Contains(t, a.want(http.StatusOK, "GET /metrics", ""), "\nzue_retention_disputed 1\n")
+			require.Contains(t, leader.Log.String(), "retention waits")
+			a := servertest.NewAPI(t, leader.Address)
+			require.Contains(t, a.Want(http.StatusOK, "GET /metrics", ""), "\nzue_retention_disputed 1\n")
 
-			k.changeOptions(setFlag)
-			k.nodes[1].stop()
-			k.nodes[1].start()
-			k.eventually("the retention of a majority", expiredByDefault)
-			require.Contains(t, a.want(http.StatusOK, "GET /metrics", ""), "\nzue_retention_disputed 0\n")
+			k.ChangeOptions(setFlag)
+			k.Nodes[1].Shutdown()
+			k.Nodes[1].Start()
+			k.Eventually("the retention of a majority", expiredByDefault)
+			require.Contains(t, a.Want(http.StatusOK, "GET /metrics", ""), "\nzue_retention_disputed 0\n")
 		})
 	}
 }
 
 func TestDefaultPartitions(t *testing.T) {
 	t.Parallel()
-	c := dial(t, startCluster(t, 1, func(o *MemberOptions) { o.Server.DefaultPartitions = 3 }).leader().addr)
+	c := servertest.Dial(t, servertest.StartCluster(t, 1, func(o *server.MemberOptions) {
+		o.Server.DefaultPartitions = 3
+	}).Leader().Address)
 	require.EqualValues(t, 3,
-		askKafka[*kmsg.CreateTopicsResponse](t, c, createTopicsRequest(1, -1, false)).Topics[0].NumPartitions)
+		servertest.AskKafka[*kmsg.CreateTopicsResponse](t, c,
+			servertest.CreateTopicsRequest(1, -1, false)).Topics[0].NumPartitions)
 	used := &kmsg.MetadataRequest{
 		AllowAutoTopicCreation: true, Topics: []kmsg.MetadataRequestTopic{{Topic: new("used")}},
 	}
-	require.Len(t, askKafka[*kmsg.MetadataResponse](t, c, used).Topics[0].Partitions, 3)
-	described := askKafka[*kmsg.DescribeConfigsResponse](t, c, &kmsg.DescribeConfigsRequest{Resources: []kmsg.DescribeConfigsRequestResource{
-		{ResourceType: kmsg.ConfigResourceTypeBroker, ResourceName: "1", ConfigNames: []string{"num.partitions"}},
-	}})
+	require.Len(t, servertest.AskKafka[*kmsg.MetadataResponse](t, c, used).Topics[0].Partitions, 3)
+	described := servertest.AskKafka[*kmsg.DescribeConfigsResponse](t, c,
+		&kmsg.DescribeConfigsRequest{Resources: []kmsg.DescribeConfigsRequestResource{
+			{ResourceType: kmsg.ConfigResourceTypeBroker, ResourceName: "1", ConfigNames: []string{"num.partitions"}},
+		}})
 	require.Equal(t, "3", *described.Resources[0].Configs[0].Value)
 }
 
 // The comparison has only one node.
 func TestKafkaTopicsInCluster(t *testing.T) {
 	t.Parallel()
-	k := startCluster(t, 3)
-	k.whole(0)
-	led := k.leader()
-	c := dial(t, k.followers(led)[0].addr)
-	require.Equal(t, kerr.InvalidConfig.Code, createTopic(t, c, "u", "min.insync.replicas", "3\x00").ErrorCode,
+	k := servertest.StartCluster(t, 3)
+	k.AwaitWhole(0)
+	led := k.Leader()
+	c := servertest.Dial(t, k.Followers(led)[0].Address)
+	require.Equal(t, kerr.InvalidConfig.Code,
+		servertest.CreateTopic(t, c, "u", "min.insync.replicas", "3\x00").ErrorCode,
 		"Java trims control characters")
 	type assignment = []kmsg.CreateTopicsRequestTopicReplicaAssignment
-	create := createTopicsRequest(4, -1, false)
+	create := servertest.CreateTopicsRequest(4, -1, false)
 	create.Topics[0].Configs = []kmsg.CreateTopicsRequestTopicConfig{{Name: "min.insync.replicas", Value: new("2")}}
 	create.Topics[1].Configs = []kmsg.CreateTopicsRequestTopicConfig{{Name: "min.insync.replicas", Value: new("3")}}
 	create.Topics[2].ReplicaAssignment = assignment{{Replicas: []int32{3, 1}}, {Partition: 1, Replicas: []int32{1, 2}}}
 	create.Topics[3].ReplicaAssignment = assignment{{Replicas: []int32{3, 1}}, {Partition: 1, Replicas: []int32{1}}}
-	created := askKafka[*kmsg.CreateTopicsResponse](t, c, create).Topics
+	created := servertest.AskKafka[*kmsg.CreateTopicsResponse](t, c, create).Topics
 	for i, want := range []error{nil, kerr.InvalidConfig, nil, kerr.InvalidReplicaAssignment} {
 		require.Equal(t, want, kerr.ErrorForCode(created[i].ErrorCode), i)
 	}
 
-	metadata := askKafka[*kmsg.MetadataResponse](t, c,
+	metadata := servertest.AskKafka[*kmsg.MetadataResponse](t, c,
 		&kmsg.MetadataRequest{Topics: []kmsg.MetadataRequestTopic{{Topic: new("t0")}}})
-	a := askKafka[*kmsg.ProduceResponse](t, c, produceRequest("t0", batch.Append(nil, []storage.Record{{}}, 1)))
+	a := servertest.AskKafka[*kmsg.ProduceResponse](t, c,
+		servertest.ProduceRequest("t0", batch.Append(nil, []storage.Record{{}}, 1)))
 	want, got := metadata.Topics[0].Partitions[0], a.Topics[0].Partitions[0]
 	require.Equal(t, kerr.NotLeaderForPartition.Code, got.ErrorCode)
 	require.Equal(t, []int32{want.Leader, want.LeaderEpoch},
 		[]int32{got.CurrentLeader.LeaderID, got.CurrentLeader.LeaderEpoch})
-	require.Equal(t, led.addr, fmt.Sprintf("%s:%d", a.Brokers[0].Host, a.Brokers[0].Port))
+	require.Equal(t, led.Address, fmt.Sprintf("%s:%d", a.Brokers[0].Host, a.Brokers[0].Port))
 
 	byID := &kmsg.DeleteTopicsRequest{Topics: []kmsg.DeleteTopicsRequestTopic{{TopicID: created[0].TopicID}}}
-	require.Zero(t, askKafka[*kmsg.DeleteTopicsResponse](t, c, byID).Topics[0].ErrorCode)
-	require.Equal(t, kerr.UnknownTopicID.Code, askKafka[*kmsg.DeleteTopicsResponse](t, c, byID).Topics[0].ErrorCode)
-}
-
-// A short deadline shortens the default interval of cleaning. An operator's interval applies, because it keeps a
-// restored log whole.
-func TestCleanIntervalFollowsDeadlines(t *testing.T) {
-	t.Parallel()
-	for _, test := range []struct {
-		o    MemberOptions
-		want time.Duration
-	}{
-		{MemberOptions{}, DefaultCleanInterval},
-		{MemberOptions{Deadlines: Deadlines{SegmentAge: 3 * time.Second}}, 500 * time.Millisecond},
-		{MemberOptions{CleanInterval: 24 * time.Hour}, 24 * time.Hour},
-	} {
-		test.o.setDefaults()
-		require.Equal(t, test.want, test.o.CleanInterval)
-	}
+	require.Zero(t, servertest.AskKafka[*kmsg.DeleteTopicsResponse](t, c, byID).Topics[0].ErrorCode)
+	require.Equal(t, kerr.UnknownTopicID.Code,
+		servertest.AskKafka[*kmsg.DeleteTopicsResponse](t, c, byID).Topics[0].ErrorCode)
 }

@@ -1,4 +1,4 @@
-package server
+package security_test
 
 import (
 	"bufio"
@@ -22,8 +22,10 @@ import (
 	"github.com/zue-log/zue/net/scram"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/partition"
+	"github.com/zue-log/zue/server"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/conn"
+	"github.com/zue-log/zue/server/internal/servertest"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/tests/harness"
 )
@@ -31,15 +33,15 @@ import (
 // A thief repeats a change on several connections, so that one is always waiting behind the administrator's.
 func TestThiefCannotUndoLockout(t *testing.T) {
 	t.Parallel()
-	c, all := startSecure(t, 3, false), api.ACL{Permission: api.PermissionAdmin, Pattern: api.ClusterPattern}
-	race := func(n *testNode, victim string, repeated, lockout message) {
-		change := func(conn net.Conn, m message) error {
+	c, all := servertest.StartSecure(t, 3, false), api.ACL{Permission: api.PermissionAdmin, Pattern: api.ClusterPattern}
+	race := func(n *servertest.Node, victim string, repeated, lockout servertest.Message) {
+		change := func(conn net.Conn, m servertest.Message) error {
 			_, err := wire.Exchange(conn, m.AppendTo(nil), wire.TypeCallResponse)
 			return err
 		}
 		connectAs := func(user string) net.Conn {
-			conn := dial(t, n.addr)
-			require.NoError(t, wire.Authenticate(conn, user, passwordOf(user)))
+			conn := servertest.Dial(t, n.Address)
+			require.NoError(t, wire.Authenticate(conn, user, servertest.PasswordOf(user)))
 			return conn
 		}
 		root := connectAs("root")
@@ -58,27 +60,28 @@ func TestThiefCannotUndoLockout(t *testing.T) {
 		}
 		require.NoError(t, change(root, lockout))
 	}
-	password := func(p string) message {
-		return callOf(api.SetPassword, api.Password{User: "reader", Credentials: scram.NewCredentials(p)})
+	password := func(p string) servertest.Message {
+		return servertest.CallOf(api.SetPassword, api.Password{User: "reader", Credentials: scram.NewCredentials(p)})
 	}
-	for _, n := range []*testNode{c.led, c.followers(c.led)[0]} {
-		race(n, "reader", password(passwordOf("reader")), password("not stolen"))
-		require.NoError(t, wire.Authenticate(dial(t, c.led.addr), "reader", "not stolen"))
-		race(n, "writer", callOf(api.CreateACLs, api.PrincipalACLs{Principal: "User:writer", ACLs: []api.ACL{all}}),
-			callOf(api.DeleteACLs, api.PrincipalACLs{Principal: "User:writer", ACLs: []api.ACL{all}}))
-		requireCode(t, wire.CodeUnknownUser, c.root.Revoke(t.Context(), "User:writer", all))
+	for _, n := range []*servertest.Node{c.Led, c.Followers(c.Led)[0]} {
+		race(n, "reader", password(servertest.PasswordOf("reader")), password("not stolen"))
+		require.NoError(t, wire.Authenticate(servertest.Dial(t, c.Led.Address), "reader", "not stolen"))
+		race(n, "writer",
+			servertest.CallOf(api.CreateACLs, api.PrincipalACLs{Principal: "User:writer", ACLs: []api.ACL{all}}),
+			servertest.CallOf(api.DeleteACLs, api.PrincipalACLs{Principal: "User:writer", ACLs: []api.ACL{all}}))
+		servertest.RequireCode(t, wire.CodeUnknownUser, c.Root.Revoke(t.Context(), "User:writer", all))
 	}
 }
 
 func TestUnauthenticatedConnsGetFewResponses(t *testing.T) {
 	t.Parallel()
-	c := startSecure(t, 1, false, func(s *broker.Options) { s.Limits.Timeouts.Unauthenticated = time.Hour })
+	c := servertest.StartSecure(t, 1, false, func(s *broker.Options) { s.Limits.Timeouts.Unauthenticated = time.Hour })
 	for _, request := range [][]byte{
 		wire.HelloRequest{Version: wire.ProtocolVersion}.AppendTo(nil),
 		kmsg.NewRequestFormatter().AppendRequest(nil, &kmsg.ApiVersionsRequest{}, 1),
 		[]byte("OPTIONS * HTTP/1.1\r\nHost: localhost\r\n\r\n"),
 	} {
-		conn := dial(t, c.led.addr)
+		conn := servertest.Dial(t, c.Led.Address)
 		_, err := conn.Write(bytes.Repeat(request, 100))
 		require.NoError(t, err)
 		_, err = io.Copy(io.Discard, conn)
@@ -88,14 +91,14 @@ func TestUnauthenticatedConnsGetFewResponses(t *testing.T) {
 
 func TestHTTPFloodClosesOnlyItsOwnConnections(t *testing.T) {
 	t.Parallel()
-	addr := startCluster(t, 1).nodes[0].addr
+	addr := servertest.StartCluster(t, 1).Nodes[0].Address
 	get := func(conn net.Conn) {
 		_, err := io.WriteString(conn, "HEAD / HTTP/1.1\r\nHost: localhost\r\n\r\n")
 		require.NoError(t, err)
 		_, err = http.ReadResponse(bufio.NewReader(conn), nil)
 		require.NoError(t, err)
 	}
-	honest, attacker := dial(t, addr), net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, 2)}}
+	honest, attacker := servertest.Dial(t, addr), net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, 2)}}
 	get(honest)
 	for range 300 {
 		conn, err := attacker.Dial("tcp", addr)
@@ -112,36 +115,37 @@ func TestHTTPFloodClosesOnlyItsOwnConnections(t *testing.T) {
 // Retention must not remove the users, and a node that copies a cleaned log must get them.
 func TestUsersSurviveCleaning(t *testing.T) {
 	t.Parallel()
-	secret := writeFile(t, filepath.Join(t.TempDir(), "secret"), testSecret)
-	c := &secureCluster{testCluster: startCluster(t, 3, func(o *MemberOptions) {
+	secret := servertest.WriteFile(t, filepath.Join(t.TempDir(), "secret"), servertest.Secret)
+	c := &servertest.SecureCluster{Cluster: servertest.StartCluster(t, 3, func(o *server.MemberOptions) {
 		o.SecretFile, o.Storage.SegmentBytes = secret, storage.MinSegmentBytes
 		o.RetentionAge, o.RetentionBytes, o.CleanInterval = time.Millisecond, 100, 10*time.Millisecond
 	})}
-	led := c.leader()
-	key := connect(t, led.addr, withKey(t, led.dir, nil))
+	led := c.Leader()
+	key := servertest.Connect(t, led.Address, servertest.WithKey(t, led.Dir, nil))
 	for _, user := range []string{"root", "gone", "reader"} {
-		require.NoError(t, key.AddUser(t.Context(), user, passwordOf(user)))
+		require.NoError(t, key.AddUser(t.Context(), user, servertest.PasswordOf(user)))
 	}
 	require.NoError(t, key.DeleteUser(t.Context(), "gone"))
-	s := led.current
-	c.eventually("the compaction of the deleted user", func() error {
+	s := led.Instance()
+	c.Eventually("the compaction of the deleted user", func() error {
 		_, err := key.Append(t.Context(), nil, make([]byte, 4000))
 		require.NoError(t, err)
-		if _, lease, err := s.node.Partitions().Record(s.usersPartition(), 2, partition.Unreserved); err == nil {
+		if _, lease, err := s.Node.Partitions().Record(s.UsersPartition(), 2, partition.Unreserved); err == nil {
 			lease.Release()
 			return errors.New("its record exists")
 		}
 		return nil
 	})
-	for i, n := range c.followers(led) {
-		if n.stop(); i == 1 {
-			require.NoError(t, os.RemoveAll(n.dir))
+	for i, n := range c.Followers(led) {
+		if n.Shutdown(); i == 1 {
+			require.NoError(t, os.RemoveAll(n.Dir))
 		}
-		n.start()
-		c.eventually("readiness", n.Ready)
-		c.eventually("authentication", func() error {
-			return wire.Authenticate(dial(t, n.addr), "reader", passwordOf("reader"))
+		n.Start()
+		c.Eventually("readiness", n.Ready)
+		c.Eventually("authentication", func() error {
+			return wire.Authenticate(servertest.Dial(t, n.Address), "reader", servertest.PasswordOf("reader"))
 		})
-		require.ErrorContains(t, wire.Authenticate(dial(t, n.addr), "gone", passwordOf("gone")), conn.ErrAuth.Message)
+		require.ErrorContains(t, wire.Authenticate(servertest.Dial(t, n.Address), "gone",
+			servertest.PasswordOf("gone")), conn.ErrAuth.Message)
 	}
 }

@@ -1,4 +1,4 @@
-package server
+package security_test
 
 import (
 	"encoding/json"
@@ -16,6 +16,7 @@ import (
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/server/internal/audit"
+	"github.com/zue-log/zue/server/internal/servertest"
 )
 
 // auditedChange is a request with its argument as JSON, and the event and outcome that it must record.
@@ -68,27 +69,27 @@ var auditedOperations = []auditedChange{
 }
 
 // requireAudited checks that root's request appends two audit records, of which the second has this event and outcome.
-func (c *secureCluster) requireAudited(change auditedChange, send func() (response string)) {
-	c.t.Helper()
-	before := len(c.auditRecords(wire.AuditTopic))
+func requireAudited(c *servertest.SecureCluster, change auditedChange, send func() (response string)) {
+	c.T.Helper()
+	before := len(c.AuditRecords(wire.AuditTopic))
 	response := send()
-	added := c.auditRecords(wire.AuditTopic)[before:]
-	if !assert.Len(c.t, added, 2, "%s: %s", change.request, response) {
+	added := c.AuditRecords(wire.AuditTopic)[before:]
+	if !assert.Len(c.T, added, 2, "%s: %s", change.request, response) {
 		return
 	}
 	request, result := added[0], added[1]
-	assert.Equal(c.t, change.want, fmt.Sprint(result.Event, " ", result.Outcome), response)
-	require.Equal(c.t, audit.Requested, request.Outcome)
-	require.Equal(c.t, request.ID, result.ID)
-	require.Equal(c.t, "root", request.User)
-	require.Regexp(c.t, `^127\.0\.0\.1:\d+$`, request.Client)
-	require.NotEmpty(c.t, request.Details)
+	assert.Equal(c.T, change.want, fmt.Sprint(result.Event, " ", result.Outcome), response)
+	require.Equal(c.T, audit.Requested, request.Outcome)
+	require.Equal(c.T, request.ID, result.ID)
+	require.Equal(c.T, "root", request.User)
+	require.Regexp(c.T, `^127\.0\.0\.1:\d+$`, request.Client)
+	require.NotEmpty(c.T, request.Details)
 }
 
-func (c *secureCluster) openTransaction(id string) {
-	producer := c.kafka("root", kgo.TransactionalID(id))
-	require.NoError(c.t, producer.BeginTransaction())
-	require.NoError(c.t, producer.ProduceSync(c.t.Context(), &kgo.Record{Topic: "default"}).FirstErr())
+func openTransaction(c *servertest.SecureCluster, id string) {
+	producer := c.Kafka("root", kgo.TransactionalID(id))
+	require.NoError(c.T, producer.BeginTransaction())
+	require.NoError(c.T, producer.ProduceSync(c.T.Context(), &kgo.Record{Topic: "default"}).FirstErr())
 }
 
 func hasChange(changes []auditedChange, request string) bool {
@@ -98,26 +99,29 @@ func hasChange(changes []auditedChange, request string) bool {
 // HTTP runs the same handlers as Zue's protocol.
 func TestEachChangingOperationIsAudited(t *testing.T) {
 	t.Parallel()
-	c := startSecure(t, 3, false)
-	for _, op := range c.led.current.broker.Operations() {
+	c := servertest.StartSecure(t, 3, false)
+	for _, op := range c.Led.Instance().Broker.Operations() {
 		if op.Name == api.Promote.Name {
 			continue // only the new cluster can record it: see TestStandbyChecksPermissions
 		}
 		require.Equal(t, op.Changes(), hasChange(auditedOperations, op.Name), "add %s to auditedOperations", op.Name)
 	}
-	c.openTransaction("open")
-	p := c.connectAs(c.followers(c.led)[0], "root")
-	c.requireAudited(auditedChange{want: "backup started succeeded"}, func() string { return fmt.Sprint(p.snapshot()) })
-	p = c.connectAs(c.led, "root")
+	openTransaction(c, "open")
+	p := c.ConnectAs(c.Followers(c.Led)[0], "root")
+	requireAudited(c, auditedChange{want: "backup started succeeded"}, func() string {
+		return fmt.Sprint(p.Snapshot())
+	})
+	p = c.ConnectAs(c.Led, "root")
 	for _, change := range auditedOperations {
-		c.requireAudited(change, func() string {
-			p.send(wire.CallRequest{Operation: change.request, Argument: []byte(change.argument)})
-			return string(p.frame().Payload)
+		requireAudited(c, change, func() string {
+			p.Send(wire.CallRequest{Operation: change.request, Argument: []byte(change.argument)})
+			return string(p.Frame().Payload)
 		})
 	}
-	all := c.auditRecords(wire.AuditTopic)
+	all := c.AuditRecords(wire.AuditTopic)
 	require.Equal(t, map[string]any{"user": "root"}, all[0].Details, "the first user is recorded too")
-	require.NotRegexp(t, fmt.Sprintf("(?i)secret|password of|salt|stored|%x", auditedToken[:]), string(marshaled(t, all)))
+	require.NotRegexp(t, fmt.Sprintf("(?i)secret|password of|salt|stored|%x", auditedToken[:]),
+		string(servertest.Marshaled(t, all)))
 }
 
 const auditedACL = `{"ResourceType":"TOPIC","ResourceName":"a","ResourcePatternType":"LITERAL",
@@ -157,12 +161,12 @@ var unauditedKafkaRequests = regexp.MustCompile(strings.Join([]string{
 
 func TestEachChangingKafkaRequestIsAudited(t *testing.T) {
 	t.Parallel()
-	c := startSecure(t, 1, false)
-	c.openTransaction("open")
-	member := c.kafka("root", kgo.ConsumerGroup("live"), kgo.InstanceID("a"), kgo.ConsumeTopics("mine"))
+	c := servertest.StartSecure(t, 1, false)
+	openTransaction(c, "open")
+	member := c.Kafka("root", kgo.ConsumerGroup("live"), kgo.InstanceID("a"), kgo.ConsumeTopics("mine"))
 	require.NoError(t, member.PollFetches(t.Context()).Err())
-	leader := c.kafka("root").Broker(int(c.led.id))
-	versions, err := kmsg.NewPtrApiVersionsRequest().RequestWith(t.Context(), c.kafka("root"))
+	leader := c.Kafka("root").Broker(int(c.Led.ID))
+	versions, err := kmsg.NewPtrApiVersionsRequest().RequestWith(t.Context(), c.Kafka("root"))
 	require.NoError(t, err)
 	keys := map[string]int16{}
 	for _, k := range versions.ApiKeys {
@@ -174,12 +178,12 @@ func TestEachChangingKafkaRequestIsAudited(t *testing.T) {
 	for _, change := range auditedKafkaRequests {
 		request := kmsg.RequestForKey(keys[change.request])
 		require.NoError(t, json.Unmarshal([]byte(change.argument), request))
-		c.requireAudited(change, func() string {
+		requireAudited(c, change, func() string {
 			response, err := leader.Request(t.Context(), request)
 			require.NoError(t, err)
-			return string(marshaled(t, response))
+			return string(servertest.Marshaled(t, response))
 		})
 	}
-	require.Contains(t, summaries(c.readAudit(wire.AuditTopic)),
+	require.Contains(t, servertest.AuditSummaries(c.ReadAudit(wire.AuditTopic)),
 		"root: members removed requested map[count:1 group:live members:a]")
 }

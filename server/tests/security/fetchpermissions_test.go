@@ -1,4 +1,4 @@
-package server
+package security_test
 
 import (
 	"errors"
@@ -12,23 +12,25 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/zue-log/zue/net/api"
+	"github.com/zue-log/zue/server/internal/servertest"
 )
 
 // A fetch checks a right once for consecutive partitions of a topic. The result must not apply to another topic, or
 // outlast a wait.
 func TestFetchMixesPermissions(t *testing.T) {
 	t.Parallel()
-	ctx, c := t.Context(), startSecure(t, 1, true)
-	root, system, ids := c.connectAs(c.led, "root"), c.led.current.broker.System(), map[string][16]byte{}
-	root.create("mild", 2)
+	ctx, c := t.Context(), servertest.StartSecure(t, 1, true)
+	root, system, ids := c.ConnectAs(c.Led, "root"), c.Led.Instance().Broker.System(), map[string][16]byte{}
+	root.Create("mild", 2)
 	for topic := range system.Topics("") {
 		ids[topic.Name] = system.TopicID(topic)
 	}
-	require.NoError(t, c.root.Grant(ctx, "User:reader", api.ACL{Permission: api.PermissionWrite, Pattern: "theirs"})) // it may describe the topic
-	reader := c.connectAs(c.led, "").c
-	askKafka[*kmsg.SASLHandshakeResponse](t, reader, &kmsg.SASLHandshakeRequest{Mechanism: "PLAIN"})
-	askKafka[*kmsg.SASLAuthenticateResponse](t, reader,
-		&kmsg.SASLAuthenticateRequest{SASLAuthBytes: []byte("\x00reader\x00" + passwordOf("reader"))})
+	// it may describe the topic
+	require.NoError(t, c.Root.Grant(ctx, "User:reader", api.ACL{Permission: api.PermissionWrite, Pattern: "theirs"}))
+	reader := c.ConnectAs(c.Led, "").Conn
+	servertest.AskKafka[*kmsg.SASLHandshakeResponse](t, reader, &kmsg.SASLHandshakeRequest{Mechanism: "PLAIN"})
+	servertest.AskKafka[*kmsg.SASLAuthenticateResponse](t, reader,
+		&kmsg.SASLAuthenticateRequest{SASLAuthBytes: []byte("\x00reader\x00" + servertest.PasswordOf("reader"))})
 
 	type partition struct {
 		topic  string
@@ -52,7 +54,7 @@ func TestFetchMixesPermissions(t *testing.T) {
 			}})
 		}
 		var got []kmsg.FetchResponseTopicPartition
-		for _, topic := range askKafka[*kmsg.FetchResponse](t, reader, r).Topics {
+		for _, topic := range servertest.AskKafka[*kmsg.FetchResponse](t, reader, r).Topics {
 			got = append(got, topic.Partitions...)
 		}
 		require.Len(t, got, len(want))
@@ -75,10 +77,10 @@ func TestFetchMixesPermissions(t *testing.T) {
 
 		// The reader loses a right while its fetch waits. The record that ends the wait must stay secret.
 		grant, done := api.ACL{Permission: api.PermissionRead, Pattern: "default"}, make(chan error, 1)
-		require.NoError(t, c.root.Grant(ctx, "User:reader", grant))
+		require.NoError(t, c.Root.Grant(ctx, "User:reader", grant))
 		time.AfterFunc(100*time.Millisecond, func() {
-			revoked := c.root.Revoke(ctx, "User:reader", grant)
-			_, err := c.root.Append(ctx, nil, []byte("secret"))
+			revoked := c.Root.Revoke(ctx, "User:reader", grant)
+			_, err := c.Root.Append(ctx, nil, []byte("secret"))
 			done <- errors.Join(revoked, err)
 		})
 		check(version, partition{topic: "mild"}, partition{topic: "default", offset: end, err: forbidden},

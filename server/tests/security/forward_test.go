@@ -1,4 +1,4 @@
-package server
+package security_test
 
 import (
 	"encoding/json"
@@ -13,9 +13,11 @@ import (
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/scram"
 	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/server"
 	"github.com/zue-log/zue/server/internal/auth"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/errcode"
+	"github.com/zue-log/zue/server/internal/servertest"
 	"github.com/zue-log/zue/storage/batch"
 )
 
@@ -30,18 +32,18 @@ func forgedUser(t *testing.T) []byte {
 // Without users and a secret, any host passes the handshake between nodes. It must not become the first administrator.
 func TestStrangerCannotForward(t *testing.T) {
 	t.Parallel()
-	n := startCluster(t, 1).nodes[0]
-	p := n.dial()
-	p.send(peerHelloTo(1))
-	require.Equal(t, wire.TypePeerChallenge, p.frame().Type)
-	p.send(wire.PeerProof{})
-	require.Equal(t, wire.TypePeerWelcome, p.frame().Type)
+	n := servertest.StartCluster(t, 1).Nodes[0]
+	p := n.Dial()
+	p.Send(servertest.PeerHelloTo(1))
+	require.Equal(t, wire.TypePeerChallenge, p.Frame().Type)
+	p.Send(wire.PeerProof{})
+	require.Equal(t, wire.TypePeerWelcome, p.Frame().Type)
 	frame := append(make([]byte, wire.PeerHeaderSize+8), forgedUser(t)...) // after the number of the request
 	require.NoError(t, wire.SealPeerFrame(wire.TypeForward, [][]byte{frame}))
-	p.send(frameOf(frame))
-	response := p.frame()
+	p.Send(servertest.FrameOf(frame))
+	response := p.Frame()
 	for response.Type == wire.TypePeerWelcome { // a keep-alive
-		response = p.frame()
+		response = p.Frame()
 	}
 	require.Equal(t, wire.TypeError, response.Type)
 	refusal, err := wire.ParseError(response.Payload)
@@ -54,22 +56,22 @@ func TestStrangerCannotForward(t *testing.T) {
 // Without a secret, a host can pose as a node of the cluster. So the leader itself refuses users then.
 func TestForwardedUserNeedsSecret(t *testing.T) {
 	t.Parallel()
-	k := startCluster(t, 3)
-	k.whole(0)
-	require.Contains(t, string(k.leader().current.broker.ServeForwarded(forgedUser(t))), "needs a secret")
+	k := servertest.StartCluster(t, 3)
+	k.AwaitWhole(0)
+	require.Contains(t, string(k.Leader().Instance().Broker.ServeForwarded(forgedUser(t))), "needs a secret")
 }
 
 // A follower does not pass on names that no topic can have. As JSON, they need six times the memory that the request
 // has paid for.
 func TestLongNamesAreNotForwarded(t *testing.T) {
 	t.Parallel()
-	k := startCluster(t, 3)
-	k.whole(0)
-	r := createTopicsRequest(100, 1, false)
+	k := servertest.StartCluster(t, 3)
+	k.AwaitWhole(0)
+	r := servertest.CreateTopicsRequest(100, 1, false)
 	for i := range r.Topics[1:] {
 		r.Topics[1+i].Topic += strings.Repeat("\x01", 30_000)
 	}
-	a := askKafka[*kmsg.CreateTopicsResponse](t, dial(t, k.followers(k.leader())[0].addr), r)
+	a := servertest.AskKafka[*kmsg.CreateTopicsResponse](t, servertest.Dial(t, k.Followers(k.Leader())[0].Address), r)
 	require.NoError(t, kerr.ErrorForCode(a.Topics[0].ErrorCode))
 	require.Equal(t, kerr.InvalidTopicException.Code, a.Topics[1].ErrorCode)
 }
@@ -77,13 +79,13 @@ func TestLongNamesAreNotForwarded(t *testing.T) {
 // The leader's refusals repeat the names, and JSON needs six bytes for each "<". They would not fit into a frame.
 func TestInvalidNamesAreNotForwarded(t *testing.T) {
 	t.Parallel()
-	k := startCluster(t, 3)
-	k.whole(0)
-	r := createTopicsRequest(api.MaxTopics, 1, false)
+	k := servertest.StartCluster(t, 3)
+	k.AwaitWhole(0)
+	r := servertest.CreateTopicsRequest(api.MaxTopics, 1, false)
 	for i := range r.Topics[1:] {
 		r.Topics[1+i].Topic += strings.Repeat("<", 160)
 	}
-	a := askKafka[*kmsg.CreateTopicsResponse](t, dial(t, k.followers(k.leader())[0].addr), r)
+	a := servertest.AskKafka[*kmsg.CreateTopicsResponse](t, servertest.Dial(t, k.Followers(k.Leader())[0].Address), r)
 	require.NoError(t, kerr.ErrorForCode(a.Topics[0].ErrorCode))
 	require.Equal(t, kerr.InvalidTopicException.Code, a.Topics[1].ErrorCode)
 }
@@ -91,44 +93,45 @@ func TestInvalidNamesAreNotForwarded(t *testing.T) {
 // A panic in a forwarded request fails that request, and the leader continues.
 func TestPanicInForwardedRequest(t *testing.T) {
 	t.Parallel()
-	k := startCluster(t, 3)
-	k.whole(0)
-	led := k.leader()
-	follower, b := k.followers(led)[0].current.cluster, led.current.broker
+	k := servertest.StartCluster(t, 3)
+	k.AwaitWhole(0)
+	led := k.Leader()
+	follower, b := k.Followers(led)[0].Instance().Cluster, led.Instance().Broker
 	keys := b.Keys
 	b.Keys = nil // a change of a user looks at them first
-	response, err := follower.Forward(t.Context(), led.id, forgedUser(t))
+	response, err := follower.Forward(t.Context(), led.ID, forgedUser(t))
 	b.Keys = keys
 	require.NoError(t, err)
 	require.Contains(t, string(response), "panic")
-	require.EqualValues(t, 1, led.current.reached("panic"))
+	require.EqualValues(t, 1, led.Instance().Reached("panic"))
 }
 
 // A follower may lag far behind, so the leader checks the permissions for a forwarded request again. Here, the callers
 // keep the permissions that they had at their creation, as if the follower had not received the later changes.
 func TestLeaderChecksPermissionsOfForwardedRequests(t *testing.T) {
 	t.Parallel()
-	ctx, secret := t.Context(), writeFile(t, filepath.Join(t.TempDir(), "secret"), testSecret)
-	c := startCluster(t, 3, func(o *MemberOptions) { o.SecretFile = secret })
-	led := c.leader()
-	follower := c.followers(led)[0].current
+	ctx, secret := t.Context(), servertest.WriteFile(t, filepath.Join(t.TempDir(), "secret"), servertest.Secret)
+	c := servertest.StartCluster(t, 3, func(o *server.MemberOptions) { o.SecretFile = secret })
+	led := c.Leader()
+	follower := c.Followers(led)[0].Instance()
 	caller := func(id auth.Identity) (caller broker.Caller) {
-		meter := follower.broker.Limits.NewMeter(id.Name)
+		meter := follower.Broker.Limits.NewMeter(id.Name)
 		t.Cleanup(meter.Close)
-		c.eventually("permissions on the follower", func() error {
-			caller = follower.broker.As(&id, meter)
+		c.Eventually("permissions on the follower", func() error {
+			caller = follower.Broker.As(&id, meter)
 			return caller.CheckTopic(api.PermissionDelete, "orders")
 		})
 		return caller
 	}
-	admin, grant := connect(t, led.addr, withKey(t, led.dir, nil)), api.ACL{Permission: api.PermissionAdmin, Pattern: "orders"}
+	admin, grant := servertest.Connect(t, led.Address, servertest.WithKey(t, led.Dir, nil)),
+		api.ACL{Permission: api.PermissionAdmin, Pattern: "orders"}
 	require.NoError(t, admin.CreateTopics(ctx, 1, "orders"))
-	orders, _ := led.current.node.Catalog().Lookup("orders")
+	orders, _ := led.Instance().Node.Catalog().Lookup("orders")
 	callers := map[string]broker.Caller{"anonymous": caller(auth.Identity{})}
-	require.NoError(t, admin.AddUser(ctx, "root", passwordOf("root")))
-	c.whole(led.Status().EndOffset)
+	require.NoError(t, admin.AddUser(ctx, "root", servertest.PasswordOf("root")))
+	c.AwaitWhole(led.Status().EndOffset)
 	for _, user := range []string{"deleted", "revoked"} {
-		require.NoError(t, admin.AddUser(ctx, user, passwordOf(user)))
+		require.NoError(t, admin.AddUser(ctx, user, servertest.PasswordOf(user)))
 		require.NoError(t, admin.Grant(ctx, "User:"+user, grant))
 		callers[user] = caller(auth.Identity{Name: user, Exists: true, Certified: true})
 	}

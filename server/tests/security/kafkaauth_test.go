@@ -1,4 +1,4 @@
-package server
+package security_test
 
 import (
 	"crypto/pbkdf2"
@@ -17,48 +17,39 @@ import (
 
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/server/internal/servertest"
 )
-
-// kafka returns a client that logs in with SCRAM, unless user is empty.
-func (c *secureCluster) kafka(user string, opts ...kgo.Opt) *kgo.Client {
-	if c.tls != nil {
-		opts = append(opts, kgo.DialTLSConfig(c.tls))
-	}
-	if user != "" {
-		opts = append(opts, kgo.SASL(scram.Auth{User: user, Pass: passwordOf(user)}.AsSha256Mechanism()))
-	}
-	return kafkaClient(c.t, c.led.addr, opts...)
-}
 
 func TestKafkaAuthentication(t *testing.T) {
 	t.Parallel()
-	ctx, c := t.Context(), startSecure(t, 1, true)
+	ctx, c := t.Context(), servertest.StartSecure(t, 1, true)
 	withPlain := func(password string) kgo.Opt {
 		return kgo.SASL(plain.Auth{User: "reader", Pass: password}.AsMechanism())
 	}
 	old := kversion.Stable()
 	old.SetMaxKeyVersion(int16(kmsg.SASLHandshake), 0)
-	require.NoError(t, c.kafka("reader", kgo.MaxVersions(old)).Ping(ctx))
-	require.NoError(t, c.kafka("", withPlain(passwordOf("reader"))).Ping(ctx))
-	require.NoError(t, c.kafka("", kgo.SASL(scram.Auth{User: "reader", Pass: passwordOf("reader")}.AsSha512Mechanism())).Ping(ctx))
-	require.ErrorIs(t, c.kafka("", withPlain("wrong")).Ping(ctx), kerr.SaslAuthenticationFailed)
-	require.ErrorIs(t, c.kafka("stranger").Ping(ctx), kerr.SaslAuthenticationFailed)
+	require.NoError(t, c.Kafka("reader", kgo.MaxVersions(old)).Ping(ctx))
+	require.NoError(t, c.Kafka("", withPlain(servertest.PasswordOf("reader"))).Ping(ctx))
+	require.NoError(t, c.Kafka("",
+		kgo.SASL(scram.Auth{User: "reader", Pass: servertest.PasswordOf("reader")}.AsSha512Mechanism())).Ping(ctx))
+	require.ErrorIs(t, c.Kafka("", withPlain("wrong")).Ping(ctx), kerr.SaslAuthenticationFailed)
+	require.ErrorIs(t, c.Kafka("stranger").Ping(ctx), kerr.SaslAuthenticationFailed)
 
-	c = startSecure(t, 1, false)
-	require.NoError(t, c.kafka("reader").Ping(ctx))
-	require.ErrorIs(t, c.kafka("", withPlain(passwordOf("reader"))).Ping(ctx), kerr.UnsupportedSaslMechanism)
+	c = servertest.StartSecure(t, 1, false)
+	require.NoError(t, c.Kafka("reader").Ping(ctx))
+	require.ErrorIs(t, c.Kafka("", withPlain(servertest.PasswordOf("reader"))).Ping(ctx), kerr.UnsupportedSaslMechanism)
 }
 
 func TestKafkaPermissions(t *testing.T) {
 	t.Parallel()
-	ctx, c := t.Context(), startSecure(t, 3, true)
-	require.NoError(t, c.kafka("writer").ProduceSync(ctx, &kgo.Record{Topic: "mine"}).FirstErr())
-	member := c.kafka("reader", kgo.ConsumerGroup("g"), kgo.ConsumeTopics("mine"))
+	ctx, c := t.Context(), servertest.StartSecure(t, 3, true)
+	require.NoError(t, c.Kafka("writer").ProduceSync(ctx, &kgo.Record{Topic: "mine"}).FirstErr())
+	member := c.Kafka("reader", kgo.ConsumerGroup("g"), kgo.ConsumeTopics("mine"))
 	require.Equal(t, "record of mine", string(member.PollFetches(ctx).Records()[0].Value))
 	require.NoError(t, member.CommitUncommittedOffsets(ctx))
 	member.Close()
 
-	reader := c.kafka("reader")
+	reader := c.Kafka("reader")
 	refused := func(want *kerr.Error, requests ...kmsg.Request) {
 		t.Helper()
 		for _, r := range requests { // straight to the node, or the client would give up after the metadata
@@ -84,7 +75,7 @@ func TestKafkaPermissions(t *testing.T) {
 			&kmsg.MetadataRequest{Topics: []kmsg.MetadataRequestTopic{{Topic: &topic}}},
 			&kmsg.DescribeTopicPartitionsRequest{Topics: []kmsg.DescribeTopicPartitionsRequestTopic{{Topic: topic}}},
 			&kmsg.DescribeProducersRequest{Topics: []kmsg.DescribeProducersRequestTopic{{Topic: topic, Partitions: []int32{0}}}},
-			epochEndRequest(topic, -1, 0),
+			servertest.EpochEndRequest(topic, -1, 0),
 			&kmsg.ListOffsetsRequest{Topics: []kmsg.ListOffsetsRequestTopic{{
 				Topic: topic, Partitions: make([]kmsg.ListOffsetsRequestTopicPartition, 1),
 			}}},
@@ -95,7 +86,7 @@ func TestKafkaPermissions(t *testing.T) {
 				ResourceType: kmsg.ConfigResourceTypeTopic, ResourceName: topic,
 			}}})
 	}
-	refused(kerr.TopicAuthorizationFailed, produceRequest("mine", producedBy(t, 1, 0)),
+	refused(kerr.TopicAuthorizationFailed, servertest.ProduceRequest("mine", servertest.ProducedBy(t, 1, 0)),
 		&kmsg.DeleteTopicsRequest{Topics: []kmsg.DeleteTopicsRequestTopic{{Topic: new("mine")}}},
 		&kmsg.AlterConfigsRequest{Resources: []kmsg.AlterConfigsRequestResource{{
 			ResourceType: kmsg.ConfigResourceTypeTopic, ResourceName: "mine",
@@ -110,7 +101,7 @@ func TestKafkaPermissions(t *testing.T) {
 		}}})
 	refused(kerr.TopicAuthorizationFailed,
 		&kmsg.MetadataRequest{AllowAutoTopicCreation: true, Topics: []kmsg.MetadataRequestTopic{{Topic: new("mind")}}})
-	all, err := kadm.NewClient(c.kafka("root")).ListTopics(ctx)
+	all, err := kadm.NewClient(c.Kafka("root")).ListTopics(ctx)
 	require.NoError(t, err)
 	hidden, err := (&kmsg.MetadataRequest{Topics: []kmsg.MetadataRequestTopic{{TopicID: all[theirs].ID}}}).RequestWith(ctx, reader.SeedBrokers()[0])
 	require.NoError(t, err)
@@ -136,7 +127,7 @@ func TestKafkaPermissions(t *testing.T) {
 		&kmsg.AlterUserSCRAMCredentialsRequest{Deletions: []kmsg.AlterUserSCRAMCredentialsRequestDeletion{{Name: "reader", Mechanism: 1}}})
 	_, err = reader.SeedBrokers()[0].Request(ctx, commit("mine")) // only a group that exists gets responses for partitions
 	require.NoError(t, err)
-	require.NoError(t, c.root.Grant(ctx, "User:reader", api.ACL{Permission: api.PermissionDelete, Pattern: "group:g"}))
+	require.NoError(t, c.Root.Grant(ctx, "User:reader", api.ACL{Permission: api.PermissionDelete, Pattern: "group:g"}))
 	refused(kerr.TopicAuthorizationFailed, &kmsg.OffsetDeleteRequest{Group: "g", Topics: []kmsg.OffsetDeleteRequestTopic{
 		{Topic: theirs, Partitions: make([]kmsg.OffsetDeleteRequestTopicPartition, 1)},
 	}})
@@ -144,7 +135,8 @@ func TestKafkaPermissions(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, []string{"mine"}, topics.Names())
 
-	require.NoError(t, c.root.Grant(ctx, "User:reader", api.ACL{Permission: api.PermissionAdmin, Pattern: "group:g", Deny: true}))
+	require.NoError(t,
+		c.Root.Grant(ctx, "User:reader", api.ACL{Permission: api.PermissionAdmin, Pattern: "group:g", Deny: true}))
 	refused(kerr.GroupAuthorizationFailed, commit("mine"), &kmsg.JoinGroupRequest{Group: "g"}, &kmsg.FindCoordinatorRequest{CoordinatorKey: "g"},
 		&kmsg.SyncGroupRequest{Group: "g", ProtocolType: new(""), Protocol: new("")},
 		&kmsg.HeartbeatRequest{Group: "g"}, &kmsg.LeaveGroupRequest{Group: "g"}, &kmsg.OffsetFetchRequest{Group: "g"},
@@ -154,8 +146,8 @@ func TestKafkaPermissions(t *testing.T) {
 
 func TestKafkaACLs(t *testing.T) {
 	t.Parallel()
-	ctx, c := t.Context(), startSecure(t, 3, false)
-	admin := kadm.NewClient(c.kafka("root"))
+	ctx, c := t.Context(), servertest.StartSecure(t, 3, false)
+	admin := kadm.NewClient(c.Kafka("root"))
 	acls := func(pattern kadm.ACLPattern, topic string) *kadm.ACLBuilder {
 		return kadm.NewACLs().Topics(topic).ResourcePatternType(pattern).Operations(kadm.OpRead)
 	}
@@ -165,9 +157,9 @@ func TestKafkaACLs(t *testing.T) {
 		return created[0].Err
 	}
 	require.NoError(t, create(acls(kadm.ACLPatternPrefixed, "the").Allow("User:reader")))
-	p := c.connectAs(c.led, "reader")
-	p.send(wire.PartitionReadRequest{Partition: c.partitions["theirs"]})
-	require.Equal(t, wire.TypeReadResponse, p.frame().Type)
+	p := c.ConnectAs(c.Led, "reader")
+	p.Send(wire.PartitionReadRequest{Partition: c.Partitions["theirs"]})
+	require.Equal(t, wire.TypeReadResponse, p.Frame().Type)
 	for _, b := range []*kadm.ACLBuilder{
 		acls(kadm.ACLPatternLiteral, "a").Deny("User:reader").DenyHosts("db.example"),
 		acls(kadm.ACLPatternLiteral, "theirs").Allow("User:*").Deny("Group:writers"),
@@ -184,14 +176,14 @@ func TestKafkaACLs(t *testing.T) {
 	deleted, err := admin.DeleteACLs(ctx, filter)
 	require.NoError(t, err)
 	require.Len(t, deleted[0].Deleted, 1)
-	p.send(wire.PartitionReadRequest{Partition: c.partitions["theirs"]})
-	p.refused(wire.CodeForbidden)
+	p.Send(wire.PartitionReadRequest{Partition: c.Partitions["theirs"]})
+	p.Refused(wire.CodeForbidden)
 }
 
 func TestKafkaACLsOnTransactionalIDs(t *testing.T) {
 	t.Parallel()
-	ctx, c := t.Context(), startSecure(t, 1, false)
-	admin := kadm.NewClient(c.kafka("root"))
+	ctx, c := t.Context(), servertest.StartSecure(t, 1, false)
+	admin := kadm.NewClient(c.Kafka("root"))
 	acls := func(pattern kadm.ACLPattern, id string) *kadm.ACLBuilder {
 		return kadm.NewACLs().TransactionalIDs(id).ResourcePatternType(pattern).Operations(kadm.OpWrite).Allow("User:reader").AllowHosts()
 	}
@@ -204,7 +196,7 @@ func TestKafkaACLsOnTransactionalIDs(t *testing.T) {
 		Principal: "User:reader", Host: "*", Type: kmsg.ACLResourceTypeTransactionalId, Name: "job-", Pattern: kadm.ACLPatternPrefixed,
 		Operation: kadm.OpWrite, Permission: kmsg.ACLPermissionTypeAllow,
 	}}, described[0].Described)
-	require.NoError(t, c.root.Revoke(ctx, "User:reader", api.ACL{
+	require.NoError(t, c.Root.Revoke(ctx, "User:reader", api.ACL{
 		Permission: api.PermissionWrite, Pattern: "transaction:job-*",
 	}))
 }
@@ -213,12 +205,12 @@ func TestKafkaACLsOnTransactionalIDs(t *testing.T) {
 // the changes.
 func TestKafkaUsers(t *testing.T) {
 	t.Parallel()
-	ctx, c := t.Context(), startSecure(t, 3, false)
-	for _, n := range c.nodes {
-		user := fmt.Sprint("user ", n.addr)
+	ctx, c := t.Context(), servertest.StartSecure(t, 3, false)
+	for _, n := range c.Nodes {
+		user := fmt.Sprint("user ", n.Address)
 		ask := func(r kmsg.Request) string {
-			root := kafkaClient(t, n.addr,
-				kgo.SASL(scram.Auth{User: "root", Pass: passwordOf("root")}.AsSha512Mechanism()))
+			root := servertest.KafkaClient(t, n.Address,
+				kgo.SASL(scram.Auth{User: "root", Pass: servertest.PasswordOf("root")}.AsSha512Mechanism()))
 			a, err := root.SeedBrokers()[0].Request(ctx, r)
 			require.NoError(t, err)
 			return fmt.Sprintf("%+v", a)
@@ -235,19 +227,19 @@ func TestKafkaUsers(t *testing.T) {
 		}}), "ErrorCode:0")
 
 		credentials := scram.Auth{User: user, Pass: "secret"}
-		require.NoError(t, kafkaClient(t, n.addr, kgo.SASL(credentials.AsSha512Mechanism())).Ping(ctx))
-		require.ErrorIs(t, kafkaClient(t, n.addr, kgo.SASL(credentials.AsSha256Mechanism())).Ping(ctx),
+		require.NoError(t, servertest.KafkaClient(t, n.Address, kgo.SASL(credentials.AsSha512Mechanism())).Ping(ctx))
+		require.ErrorIs(t, servertest.KafkaClient(t, n.Address, kgo.SASL(credentials.AsSha256Mechanism())).Ping(ctx),
 			kerr.SaslAuthenticationFailed)
-		conn := dial(t, n.addr)
+		conn := servertest.Dial(t, n.Address)
 		require.NoError(t, wire.Authenticate(conn, user, "secret"))
-		p := peerOn(t, conn)
-		p.send(wire.PartitionReadRequest{Partition: c.partitions["theirs"]})
-		require.Equal(t, wire.TypeReadResponse, p.frame().Type)
+		p := servertest.PeerOn(t, conn)
+		p.Send(wire.PartitionReadRequest{Partition: c.Partitions["theirs"]})
+		require.Equal(t, wire.TypeReadResponse, p.Frame().Type)
 
 		require.Contains(t, ask(&kmsg.AlterUserSCRAMCredentialsRequest{
 			Deletions: []kmsg.AlterUserSCRAMCredentialsRequestDeletion{{Name: user, Mechanism: 2}},
 		}), "ErrorCode:0")
-		p.send(wire.PartitionReadRequest{Partition: c.partitions["theirs"]})
-		p.refused(wire.CodeUnauthenticated)
+		p.Send(wire.PartitionReadRequest{Partition: c.Partitions["theirs"]})
+		p.Refused(wire.CodeUnauthenticated)
 	}
 }

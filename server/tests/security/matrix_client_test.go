@@ -1,4 +1,4 @@
-package server
+package security_test
 
 import (
 	"cmp"
@@ -25,6 +25,7 @@ import (
 	"github.com/zue-log/zue/server/internal/auth"
 	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/kafka"
+	"github.com/zue-log/zue/server/internal/servertest"
 )
 
 // The outcomes of a request, in any protocol.
@@ -42,31 +43,33 @@ type matrixSender func(*matrixClient, *testing.T, matrixRow) matrixResponse
 
 // matrixClient has a user's connections in all protocols.
 type matrixClient struct {
-	node     *testNode
+	node     *servertest.Node
 	kafka    net.Conn
 	native   net.Conn
-	http     *httpAPI
+	http     *servertest.API
 	identity auth.Identity // as another node would forward it
 }
 
 // connect connects as a user, or without authentication if user is empty.
 func (s *matrixServer) connect(t *testing.T, user string) *matrixClient {
-	addr := s.node.addr
-	c := &matrixClient{node: s.node, kafka: dial(t, addr), native: dial(t, addr), http: newAPI(t, addr)}
+	addr := s.node.Address
+	c := &matrixClient{node: s.node, kafka: servertest.Dial(t, addr), native: servertest.Dial(t,
+		addr), http: servertest.NewAPI(t, addr)}
 	if user == "" {
 		return c
 	}
-	c.http = c.http.as(user)
-	identity, err := s.node.current.broker.Users.Claim(t.Context(), user, 0)
+	c.http = c.http.As(user)
+	identity, err := s.node.Instance().Broker.Users.Claim(t.Context(), user, 0)
 	require.NoError(t, err)
 	c.identity = identity.Author()
-	require.NoError(t, wire.Authenticate(c.native, user, passwordOf(user)))
+	require.NoError(t, wire.Authenticate(c.native, user, servertest.PasswordOf(user)))
 
-	mechanism := scram.Auth{User: user, Pass: passwordOf(user)}.AsSha256Mechanism()
-	askKafka[kmsg.Response](t, c.kafka, &kmsg.SASLHandshakeRequest{Mechanism: mechanism.Name()})
+	mechanism := scram.Auth{User: user, Pass: servertest.PasswordOf(user)}.AsSha256Mechanism()
+	servertest.AskKafka[kmsg.Response](t, c.kafka, &kmsg.SASLHandshakeRequest{Mechanism: mechanism.Name()})
 	session, message, err := mechanism.Authenticate(t.Context(), "")
 	for done := false; !done && err == nil; {
-		a := askKafka[*kmsg.SASLAuthenticateResponse](t, c.kafka, &kmsg.SASLAuthenticateRequest{SASLAuthBytes: message})
+		a := servertest.AskKafka[*kmsg.SASLAuthenticateResponse](t, c.kafka,
+			&kmsg.SASLAuthenticateRequest{SASLAuthBytes: message})
 		done, message, err = session.Challenge(a.SASLAuthBytes)
 	}
 	require.NoError(t, err)
@@ -89,12 +92,12 @@ func (c *matrixClient) sendKafka(t *testing.T, r matrixRow) matrixResponse {
 	request := kmsg.RequestForKey(offered[i].ApiKey)
 	request.SetVersion(offered[i].MaxVersion)
 	decodeStrictly(t, r.request, request)
-	require.NoError(t, c.kafka.SetDeadline(time.Now().Add(patience)))
-	sendKafka(t, c.kafka, request)
+	require.NoError(t, c.kafka.SetDeadline(time.Now().Add(servertest.Patience)))
+	servertest.SendKafka(t, c.kafka, request)
 	var size uint32
 	if err := binary.Read(c.kafka, binary.BigEndian, &size); err != nil {
 		require.ErrorIs(t, err, io.EOF) // Kafka's protocol has no error for a client that has not authenticated
-		c.kafka = dial(t, c.node.addr)
+		c.kafka = servertest.Dial(t, c.node.Address)
 		return matrixResponse{outcome: outcomeUnauthenticated}
 	}
 	body := make([]byte, size)
@@ -112,12 +115,12 @@ func (c *matrixClient) sendKafka(t *testing.T, r matrixRow) matrixResponse {
 var kafkaErrorCode = regexp.MustCompile(`"ErrorCode":(-?[1-9]\d*)`)
 
 func judgeKafkaResponse(t *testing.T, response kmsg.Response) matrixResponse {
-	text := string(marshaled(t, response))
+	text := string(servertest.Marshaled(t, response))
 	code := kafkaErrorCode.FindStringSubmatch(text)
 	if code == nil {
 		return matrixResponse{outcomeServed, text}
 	}
-	name := kerr.TypedErrorForCode(decoded[int16](t, code[1])).Message
+	name := kerr.TypedErrorForCode(servertest.Decoded[int16](t, code[1])).Message
 	if strings.HasSuffix(name, "_AUTHORIZATION_FAILED") {
 		return matrixResponse{outcomeForbidden, text}
 	}
@@ -137,7 +140,7 @@ func frameRow[M any](needs, fields string) matrixRow {
 func encodeFrameRow(t *testing.T, r matrixRow) []byte {
 	m := reflect.New(r.frameType).Interface()
 	decodeStrictly(t, r.request, m)
-	if m, ok := m.(message); ok {
+	if m, ok := m.(servertest.Message); ok {
 		return m.AppendTo(nil)
 	}
 	frame, err := m.(interface{ AppendTo([]byte) ([]byte, error) }).AppendTo(nil)
@@ -146,18 +149,18 @@ func encodeFrameRow(t *testing.T, r matrixRow) []byte {
 }
 
 func (c *matrixClient) sendFrame(t *testing.T, r matrixRow) matrixResponse {
-	return c.exchange(t, frameOf(encodeFrameRow(t, r)))
+	return c.exchange(t, servertest.FrameOf(encodeFrameRow(t, r)))
 }
 
 func (c *matrixClient) sendCall(t *testing.T, r matrixRow) matrixResponse {
 	return c.exchange(t, wire.CallRequest{Operation: r.name, Argument: []byte(r.request)})
 }
 
-func (c *matrixClient) exchange(t *testing.T, m message) matrixResponse {
-	require.NoError(t, c.native.SetDeadline(time.Now().Add(patience)))
-	p := peerOn(t, c.native)
-	p.send(m)
-	f := p.frame()
+func (c *matrixClient) exchange(t *testing.T, m servertest.Message) matrixResponse {
+	require.NoError(t, c.native.SetDeadline(time.Now().Add(servertest.Patience)))
+	p := servertest.PeerOn(t, c.native)
+	p.Send(m)
+	f := p.Frame()
 	switch f.Type {
 	case wire.TypeError:
 		e, err := wire.ParseError(f.Payload)
@@ -182,9 +185,9 @@ func judgeWireError(code wire.Code, text string) matrixResponse {
 
 // sendForwarded passes an operation to the leader as a node does that has not checked the permissions.
 func (c *matrixClient) sendForwarded(t *testing.T, r matrixRow) matrixResponse {
-	head := marshaled(t, map[string]any{"operation": r.name, "by": c.identity, "owner": c.identity.Name})
-	text := string(c.node.current.broker.ServeForwarded(fmt.Appendf(nil, "%s\n%s", head, r.request)))
-	if e := decoded[struct{ Error *errcode.Error }](t, text).Error; e != nil {
+	head := servertest.Marshaled(t, map[string]any{"operation": r.name, "by": c.identity, "owner": c.identity.Name})
+	text := string(c.node.Instance().Broker.ServeForwarded(fmt.Appendf(nil, "%s\n%s", head, r.request)))
+	if e := servertest.Decoded[struct{ Error *errcode.Error }](t, text).Error; e != nil {
 		return judgeWireError(e.Kind.Code(), text)
 	}
 	// Some operations have a result for each partition.
@@ -199,11 +202,11 @@ func (c *matrixClient) sendForwarded(t *testing.T, r matrixRow) matrixResponse {
 
 // sendOverHTTP distributes the argument of an operation over the path, the query and the body.
 func (c *matrixClient) sendOverHTTP(t *testing.T, r matrixRow) matrixResponse {
-	system := c.node.current.broker.System()
+	system := c.node.Instance().Broker.System()
 	op, err := system.Operation(r.name)
 	require.NoError(t, err)
 	route, query := op.HTTP, url.Values{}
-	members := decoded[map[string]json.RawMessage](t, r.request)
+	members := servertest.Decoded[map[string]json.RawMessage](t, r.request)
 	for name, value := range members {
 		text := strings.Trim(string(value), `["]`)
 		if strings.Contains(route, "{"+name+"}") {
@@ -216,7 +219,7 @@ func (c *matrixClient) sendOverHTTP(t *testing.T, r matrixRow) matrixResponse {
 	if strings.HasPrefix(route, "GET ") || strings.HasPrefix(route, "DELETE ") {
 		return c.sendToRoute(t, row(route, "", "?"+query.Encode()))
 	}
-	return c.sendToRoute(t, row(route, "", string(marshaled(t, members))))
+	return c.sendToRoute(t, row(route, "", string(servertest.Marshaled(t, members))))
 }
 
 func (c *matrixClient) sendToRoute(t *testing.T, r matrixRow) matrixResponse {
@@ -224,8 +227,8 @@ func (c *matrixClient) sendToRoute(t *testing.T, r matrixRow) matrixResponse {
 	if strings.HasPrefix(body, "?") {
 		route, body = route+body, ""
 	}
-	c.http.t = t
-	switch status, text := c.http.call(route, body); {
+	c.http.T = t
+	switch status, text := c.http.Call(route, body); {
 	case status < http.StatusBadRequest:
 		return matrixResponse{outcomeServed, text}
 	case status == http.StatusUnauthorized:

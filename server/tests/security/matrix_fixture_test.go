@@ -1,4 +1,4 @@
-package server
+package security_test
 
 import (
 	"fmt"
@@ -14,8 +14,10 @@ import (
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/scram"
 	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/server"
 	"github.com/zue-log/zue/server/internal/auth"
 	"github.com/zue-log/zue/server/internal/broker"
+	"github.com/zue-log/zue/server/internal/servertest"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 )
@@ -25,7 +27,7 @@ const matrixUser = "probe"
 
 // matrixServer is a server on which TestPermissionMatrix tries one row at a time.
 type matrixServer struct {
-	node        *testNode
+	node        *servertest.Node
 	root, user  *matrixClient
 	credentials []scram.Credential // of matrixUser, and of the users in fixtures
 	revocations []auth.UserChange  // they take all permissions from matrixUser
@@ -33,15 +35,17 @@ type matrixServer struct {
 }
 
 func startMatrixServer(t *testing.T) *matrixServer {
-	s := &matrixServer{credentials: scram.NewCredentials(passwordOf(matrixUser))}
-	s.node = startCluster(t, 1, func(o *MemberOptions) {
+	s := &matrixServer{credentials: scram.NewCredentials(servertest.PasswordOf(matrixUser))}
+	s.node = servertest.StartCluster(t, 1, func(o *server.MemberOptions) {
 		o.HTTP.Pprof = true
 		o.Storage.Sync = storage.SyncNever()
-		o.SecretFile = writeFile(t, filepath.Join(t.TempDir(), "secret"), testSecret)
-	}).nodes[0]
-	s.node.dial().append("a record in the topic default")
+		o.SecretFile = servertest.WriteFile(t, filepath.Join(t.TempDir(), "secret"), servertest.Secret)
+	}).Nodes[0]
+	s.node.Dial().Append("a record in the topic default")
 	s.changeUsers(t,
-		auth.UserChange{Op: auth.UserAdd, Name: "root", Credentials: scram.NewCredentials(passwordOf("root"))},
+		auth.UserChange{
+			Op: auth.UserAdd, Name: "root", Credentials: scram.NewCredentials(servertest.PasswordOf("root")),
+		},
 		auth.UserChange{Op: auth.UserAdd, Name: matrixUser, Credentials: s.credentials})
 	s.root, s.user = s.connect(t, "root"), s.connect(t, matrixUser)
 	s.newFixture(t).expand("$group $queue $transaction $role $subject") // another team, whose names must not leak
@@ -49,7 +53,7 @@ func startMatrixServer(t *testing.T) *matrixServer {
 }
 
 func (s *matrixServer) changeUsers(t *testing.T, changes ...auth.UserChange) {
-	system := s.node.current.broker.System()
+	system := s.node.Instance().Broker.System()
 	defer system.Meter.Close()
 	require.NoError(t, system.ChangeUsers(changes...))
 }
@@ -70,14 +74,14 @@ func (s *matrixServer) newFixture(t *testing.T) *matrixFixture {
 		"cluster":     api.ClusterPattern,
 		"wholeLog":    fmt.Sprint(wire.WholeLog),
 		"protocol":    fmt.Sprint(wire.ProtocolVersion),
-		"credentials": string(marshaled(t, s.credentials)),
-		"batch":       fmt.Sprintf(`"Body":%s,"Checksum":%d`, marshaled(t, body), batch.Checksum(body)),
+		"credentials": string(servertest.Marshaled(t, s.credentials)),
+		"batch":       fmt.Sprintf(`"Body":%s,"Checksum":%d`, servertest.Marshaled(t, body), batch.Checksum(body)),
 		"records":     kafkaRecordsJSON(t, body),
 	}}
 }
 
 func kafkaRecordsJSON(t *testing.T, body []byte) string {
-	return string(marshaled(t, append(batch.AppendFrame(nil, 0, batch.Checksum(body), len(body)), body...)))
+	return string(servertest.Marshaled(t, append(batch.AppendFrame(nil, 0, batch.Checksum(body), len(body)), body...)))
 }
 
 // setPermissions replaces the permissions of matrixUser. Each is like "read a", "deny read group:b" or "role c".
@@ -181,21 +185,22 @@ func (f *matrixFixture) create(variable string) {
 func (f *matrixFixture) compute(variable string) string {
 	switch variable {
 	case "schema":
-		return fmt.Sprintf(`"schema":%q`, fixedSchema(f.fixtures))
+		return fmt.Sprintf(`"schema":%q`, servertest.FixedSchema(f.fixtures))
 	case "schemaID":
-		return fmt.Sprint(decoded[api.Schema](f.t, f.call("schema.version", `{"subject":"$subject"}`)).ID)
+		return fmt.Sprint(servertest.Decoded[api.Schema](f.t, f.call("schema.version", `{"subject":"$subject"}`)).ID)
 	case "number":
 		return fmt.Sprint(f.lookUp("$topic").Partitions[0])
 	case "resultsNumber":
 		return fmt.Sprint(f.lookUp("$results").Partitions[0])
 	case "topicID":
-		system := f.node.current.broker.System()
-		return string(marshaled(f.t, system.TopicID(f.lookUp("$topic"))))
+		system := f.node.Instance().Broker.System()
+		return string(servertest.Marshaled(f.t, system.TopicID(f.lookUp("$topic"))))
 	case "producerID":
 		described := f.ask("DescribeTransactions", `{"TransactionalIDs":["$transaction"]}`)
-		return fmt.Sprint(decoded[kmsg.DescribeTransactionsResponse](f.t, described).TransactionStates[0].ProducerID)
+		return fmt.Sprint(
+			servertest.Decoded[kmsg.DescribeTransactionsResponse](f.t, described).TransactionStates[0].ProducerID)
 	case "transactionalRecords":
-		body := producedBy(f.t, decoded[int64](f.t, f.expand("$producerID")), 0)
+		body := servertest.ProducedBy(f.t, servertest.Decoded[int64](f.t, f.expand("$producerID")), 0)
 		body[1] |= 0x10 // the attribute "transactional"
 		return kafkaRecordsJSON(f.t, body)
 	case "appendFrame":
@@ -203,18 +208,18 @@ func (f *matrixFixture) compute(variable string) string {
 		return string(encodeFrameRow(f.t, f.resolve(r)))
 	case "receipt":
 		received := f.must((*matrixClient).sendToRoute, "POST /v1/queues/$queue/receive", `{"topic":"$topic"}`)
-		return decoded[struct{ Deliveries []job }](f.t, received).Deliveries[0].Receipt
+		return servertest.Decoded[struct{ Deliveries []servertest.Job }](f.t, received).Deliveries[0].Receipt
 	case "token":
-		return decoded[api.CreatedToken](f.t, f.call("token.create", `{"user":"$user"}`)).ID
+		return servertest.Decoded[api.CreatedToken](f.t, f.call("token.create", `{"user":"$user"}`)).ID
 	case "ownToken":
-		return decoded[api.CreatedToken](f.t, f.call("token.create", `{"user":"$self"}`)).ID
+		return servertest.Decoded[api.CreatedToken](f.t, f.call("token.create", `{"user":"$self"}`)).ID
 	}
 	f.t.Fatalf("there is no variable $%s", variable)
 	return ""
 }
 
 func (f *matrixFixture) lookUp(name string) broker.Topic {
-	system := f.node.current.broker.System()
+	system := f.node.Instance().Broker.System()
 	topic, err := system.Topic(f.expand(name))
 	require.NoError(f.t, err)
 	return topic
@@ -228,13 +233,13 @@ func (f *matrixFixture) beginTransaction() {
 func (f *matrixFixture) joinClassicGroup() {
 	joined := f.ask("JoinGroup", `{"Version":3,"Group":"$classic","SessionTimeoutMillis":60000,
 		"RebalanceTimeoutMillis":60000,"ProtocolType":"consumer","Protocols":[{"Name":"range"}]}`)
-	member := decoded[kmsg.JoinGroupResponse](f.t, joined)
+	member := servertest.Decoded[kmsg.JoinGroupResponse](f.t, joined)
 	assignment := kmsg.ConsumerMemberAssignment{
 		Topics: []kmsg.ConsumerMemberAssignmentTopic{{Topic: f.expand("$topic"), Partitions: []int32{0}}},
 	}
 	f.ask("SyncGroup", fmt.Sprintf(`{"Version":3,"Group":"$classic","Generation":%d,"MemberID":%[2]q,
 		"GroupAssignment":[{"MemberID":%[2]q,"MemberAssignment":%[3]s}]}`,
-		member.Generation, member.MemberID, marshaled(f.t, assignment.AppendTo(nil))))
+		member.Generation, member.MemberID, servertest.Marshaled(f.t, assignment.AppendTo(nil))))
 }
 
 // must sends a request as an administrator, and returns the response.

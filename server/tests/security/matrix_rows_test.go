@@ -1,6 +1,8 @@
-package server
+package security_test
 
-import "github.com/zue-log/zue/net/wire"
+import (
+	"github.com/zue-log/zue/net/wire"
+)
 
 // This file lists the permissions that each request needs. TestPermissionMatrix tries each row against a server, and
 // docs/reference/permissions.md is generated from the rows. matrixRow explains the notation.

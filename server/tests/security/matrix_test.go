@@ -1,4 +1,4 @@
-package server
+package security_test
 
 import (
 	"cmp"
@@ -207,7 +207,7 @@ func (x *matrixTrial) requireRefused(permissions []string) {
 
 // takeAuditedRefusals returns the refusals that the server has counted for the audit log since the last call.
 func (x *matrixTrial) takeAuditedRefusals() []audit.Record {
-	tally := x.node.current.broker.AuditTally()
+	tally := x.node.Instance().Broker.AuditTally()
 	tally.EndWindow()
 	return slices.DeleteFunc(tally.Take(1), func(r audit.Record) bool { return r.Outcome != audit.Denied })
 }
@@ -235,17 +235,17 @@ func TestPermissionMatrixIsComplete(t *testing.T) {
 			check(frameRows, frame.String())
 		}
 	}
-	in := startMatrixServer(t).node.current
+	in := startMatrixServer(t).node.Instance()
 	isOperation := map[string]bool{}
-	for _, op := range in.broker.Operations() {
+	for _, op := range in.Broker.Operations() {
 		check(operationRows, op.Name)
 		isOperation[op.HTTP] = true
 	}
 	// The broker does not export its internal operations, so that no protocol can call them.
-	for _, name := range reflect.ValueOf(in.broker).Elem().FieldByName("operations").MapKeys() {
+	for _, name := range reflect.ValueOf(in.Broker).Elem().FieldByName("operations").MapKeys() {
 		check(slices.Concat(operationRows, internalRows), name.String())
 	}
-	for _, route := range in.web.Routes() {
+	for _, route := range in.Web.Routes() {
 		switch {
 		case strings.HasPrefix(route, "GET /debug/pprof/"):
 			check(routeRows, "GET /debug/pprof/")

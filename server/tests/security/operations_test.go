@@ -1,4 +1,4 @@
-package server
+package security_test
 
 import (
 	"encoding/json"
@@ -15,9 +15,11 @@ import (
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/server"
 	"github.com/zue-log/zue/server/internal/auth"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/errcode"
+	"github.com/zue-log/zue/server/internal/servertest"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/tests/harness/reference"
 )
@@ -31,7 +33,7 @@ var exampleMembers = map[string]any{
 	"topic":  "theirs", "name": "new", "partition": 0, "before": 1, "changes": []api.TopicChange{{Op: api.DeleteTopic, Name: "theirs"}},
 	"user": "writer", "permission": "read", "on": "new", "id": "0123456789abcdef", "group": "g",
 	"node": 2, "nodes": []int{2}, "address": "127.0.0.1:1", "level": 1, "offset": 0, "mode": api.ModeTakeover,
-	"role": "r", "principal": "User:nobody", "acls": []api.ACL{readAllGroups},
+	"role": "r", "principal": "User:nobody", "acls": []api.ACL{servertest.ReadAllGroups},
 	"subject": "theirs-value", "schema": `"int"`,
 }
 
@@ -61,129 +63,125 @@ func exampleOf(t *testing.T, op *broker.Operation) (argument json.RawMessage, ro
 		}
 	}
 	if len(inBody) > 0 {
-		body = string(marshaled(t, inBody))
+		body = string(servertest.Marshaled(t, inBody))
 	}
-	return marshaled(t, all), route + "?" + query.Encode(), body
-}
-
-func marshaled(t *testing.T, value any) []byte {
-	b, err := json.Marshal(value)
-	require.NoError(t, err)
-	return b
+	return servertest.Marshaled(t, all), route + "?" + query.Encode(), body
 }
 
 func TestEachOperationChecksPermissions(t *testing.T) {
 	t.Parallel()
-	c := startSecure(t, 3, false)
-	require.NoError(t, c.root.AddUser(t.Context(), "nobody", passwordOf("nobody")))
-	newAPI(t, c.led.addr).as("root").register("theirs-value", `"int"`)
-	end, follower := c.led.Status().EndOffset, c.followers(c.led)[0]
-	c.whole(end)
-	nobody, onLeader, onFollower := c.connectAs(c.led, "nobody"), newAPI(t, c.led.addr), newAPI(t, follower.addr)
-	for _, op := range c.led.current.broker.Operations() {
+	c := servertest.StartSecure(t, 3, false)
+	require.NoError(t, c.Root.AddUser(t.Context(), "nobody", servertest.PasswordOf("nobody")))
+	servertest.NewAPI(t, c.Led.Address).As("root").Register("theirs-value", `"int"`)
+	end, follower := c.Led.Status().EndOffset, c.Followers(c.Led)[0]
+	c.AwaitWhole(end)
+	nobody, onLeader, onFollower := c.ConnectAs(c.Led, "nobody"), servertest.NewAPI(t, c.Led.Address),
+		servertest.NewAPI(t, follower.Address)
+	for _, op := range c.Led.Instance().Broker.Operations() {
 		argument, route, body := exampleOf(t, op)
 		call := wire.CallRequest{Operation: op.Name, Argument: argument}
 		forward := func(by auth.Identity) *errcode.Error {
-			request := marshaled(t, map[string]any{"operation": op.Name, "argument": argument, "by": by})
-			response, err := follower.current.cluster.Forward(t.Context(), c.led.id, request)
+			request := servertest.Marshaled(t, map[string]any{"operation": op.Name, "argument": argument, "by": by})
+			response, err := follower.Instance().Cluster.Forward(t.Context(), c.Led.ID, request)
 			require.NoError(t, err)
-			return decoded[struct{ Error *errcode.Error }](t, string(response)).Error
+			return servertest.Decoded[struct{ Error *errcode.Error }](t, string(response)).Error
 		}
 		t.Log(op.Name)
-		anonymous := c.led.dial()
-		anonymous.send(call)
-		anonymous.refused(wire.CodeUnauthenticated)
-		require.NoError(t, anonymous.c.Close())
-		onFollower.want(http.StatusUnauthorized, route, body)
+		anonymous := c.Led.Dial()
+		anonymous.Send(call)
+		anonymous.Refused(wire.CodeUnauthenticated)
+		require.NoError(t, anonymous.Conn.Close())
+		onFollower.Want(http.StatusUnauthorized, route, body)
 		require.ErrorIs(t, forward(auth.Identity{}), errcode.Unauthenticated)
 
-		nobody.send(call)
+		nobody.Send(call)
 		if slices.Contains(forAllUsers, op.Name) {
-			require.Equal(t, wire.TypeCallResponse, nobody.frame().Type)
-			result := onFollower.as("nobody").want(http.StatusOK, route, body)
+			require.Equal(t, wire.TypeCallResponse, nobody.Frame().Type)
+			result := onFollower.As("nobody").Want(http.StatusOK, route, body)
 			require.NotRegexp(t, "theirs|writer", result)
 			continue
 		}
-		nobody.refused(wire.CodeForbidden)
-		onLeader.as("nobody").want(http.StatusForbidden, route, body)
-		onFollower.as("nobody").want(http.StatusForbidden, route, body)
+		nobody.Refused(wire.CodeForbidden)
+		onLeader.As("nobody").Want(http.StatusForbidden, route, body)
+		onFollower.As("nobody").Want(http.StatusForbidden, route, body)
 		require.Equal(t, wire.CodeForbidden, forward(auth.Identity{Name: "nobody", Certified: true}).Kind.Code())
 	}
-	require.Equal(t, end, c.led.Status().EndOffset)
+	require.Equal(t, end, c.Led.Status().EndOffset)
 	for _, private := range []string{"append", "producer.id", "topic.commit", "user.commit"} {
-		nobody.send(wire.CallRequest{Operation: private, Argument: []byte("{}")})
-		require.Contains(t, nobody.refused(wire.CodeInvalidMessage), "has no operation")
+		nobody.Send(wire.CallRequest{Operation: private, Argument: []byte("{}")})
+		require.Contains(t, nobody.Refused(wire.CodeInvalidMessage), "has no operation")
 	}
 }
 
 // The server has no users, so only these checks stand between a browser and the operation.
 func TestEachOperationIsDescribedAndGuardedOverHTTP(t *testing.T) {
 	t.Parallel()
-	n := startCluster(t, 1, func(o *MemberOptions) { o.HTTP.ReadOnly = true }).nodes[0]
-	a := newAPI(t, n.addr)
+	n := servertest.StartCluster(t, 1, func(o *server.MemberOptions) { o.HTTP.ReadOnly = true }).Nodes[0]
+	a := servertest.NewAPI(t, n.Address)
 	type description struct {
 		Paths map[string]map[string]struct{ OperationID, Summary string }
 	}
-	paths := decoded[description](t, a.want(http.StatusOK, "GET /v1/openapi.json", "")).Paths
-	for _, op := range n.current.broker.Operations() {
+	paths := servertest.Decoded[description](t, a.Want(http.StatusOK, "GET /v1/openapi.json", "")).Paths
+	for _, op := range n.Instance().Broker.Operations() {
 		method, path, _ := strings.Cut(op.HTTP, " ")
 		described := paths[path][strings.ToLower(method)]
 		require.Equal(t, op.Name, described.OperationID)
 		require.NotEmpty(t, described.Summary, op.Name)
 		_, route, body := exampleOf(t, op)
-		require.Contains(t, a.with("Origin", "https://evil.example").want(http.StatusForbidden, route, body),
+		require.Contains(t, a.With("Origin", "https://evil.example").Want(http.StatusForbidden, route, body),
 			"another web page")
 		if op.Changes() {
-			require.Contains(t, a.want(http.StatusForbidden, route, body), "read-only")
+			require.Contains(t, a.Want(http.StatusForbidden, route, body), "read-only")
 		}
 	}
-	a.want(http.StatusBadRequest, "POST /v1/topics", `{"name":"a","dry_run":true}`)
+	a.Want(http.StatusBadRequest, "POST /v1/topics", `{"name":"a","dry_run":true}`)
 }
 
 func TestAdministrationOverHTTP(t *testing.T) {
 	t.Parallel()
-	c := startSecure(t, 3, false)
-	follower := c.followers(c.led)[0]
-	a := newAPI(t, follower.addr)
-	root := a.as("root")
-	root.want(204, "POST /v1/users", `{"user":"shop","password":"password of shop"}`)
-	root.want(422, "POST /v1/users", `{"user":"weak"}`)
-	root.want(204, "POST /v1/acls", `{"principal":"User:shop","acls":[{"permission":"admin","on":"mine"}]}`)
-	a.as("shop").want(400, "POST /v1/users/shop/tokens", `{"user":"root"}`)
-	a.as("shop").want(422, "POST /v1/users/shop/tokens", `{"expires":"9999-12-31T23:00:00-05:00"}`)
-	token := decoded[api.CreatedToken](t, a.as("shop").want(200, "POST /v1/users/shop/tokens", ""))
-	bearer := a.with("Authorization", "Bearer "+token.Token)
-	root.want(400, "POST /v1/users/shop/password", `{"password":"short"}`)
-	bearer.want(403, "POST /v1/users/shop/password", `{"password":"outlasts the token"}`)
-	bearer.want(409, "POST /v1/topics/mine/trim", `{"partition":0,"before":2}`)
+	c := servertest.StartSecure(t, 3, false)
+	follower := c.Followers(c.Led)[0]
+	a := servertest.NewAPI(t, follower.Address)
+	root := a.As("root")
+	root.Want(204, "POST /v1/users", `{"user":"shop","password":"password of shop"}`)
+	root.Want(422, "POST /v1/users", `{"user":"weak"}`)
+	root.Want(204, "POST /v1/acls", `{"principal":"User:shop","acls":[{"permission":"admin","on":"mine"}]}`)
+	a.As("shop").Want(400, "POST /v1/users/shop/tokens", `{"user":"root"}`)
+	a.As("shop").Want(422, "POST /v1/users/shop/tokens", `{"expires":"9999-12-31T23:00:00-05:00"}`)
+	token := servertest.Decoded[api.CreatedToken](t, a.As("shop").Want(200, "POST /v1/users/shop/tokens", ""))
+	bearer := a.With("Authorization", "Bearer "+token.Token)
+	root.Want(400, "POST /v1/users/shop/password", `{"password":"short"}`)
+	bearer.Want(403, "POST /v1/users/shop/password", `{"password":"outlasts the token"}`)
+	bearer.Want(409, "POST /v1/topics/mine/trim", `{"partition":0,"before":2}`)
 	require.JSONEq(t, `{"log_start_offset":1}`,
-		bearer.want(200, "POST /v1/topics/mine/trim", `{"partition":0,"before":1.0}`))
-	require.Contains(t, bearer.want(200, "GET /v1/partitions?names=mine,mine&usage=true", ""), `"log_start_offset":1`)
-	bearer.want(422, "GET /v1/partitions?names=mine,,mine", "")
-	root.want(204, "DELETE /v1/users/shop/tokens/"+token.ID, "")
-	bearer.want(401, "GET /v1/topics", "")
-	root.want(204, "DELETE /v1/users/shop", "")
-	root.want(404, "DELETE /v1/users/shop", "")
+		bearer.Want(200, "POST /v1/topics/mine/trim", `{"partition":0,"before":1.0}`))
+	require.Contains(t, bearer.Want(200, "GET /v1/partitions?names=mine,mine&usage=true", ""), `"log_start_offset":1`)
+	bearer.Want(422, "GET /v1/partitions?names=mine,,mine", "")
+	root.Want(204, "DELETE /v1/users/shop/tokens/"+token.ID, "")
+	bearer.Want(401, "GET /v1/topics", "")
+	root.Want(204, "DELETE /v1/users/shop", "")
+	root.Want(404, "DELETE /v1/users/shop", "")
 
-	root.want(204, "POST /v1/cluster/raise-level", currentLevelBody)
+	root.Want(204, "POST /v1/cluster/raise-level", currentLevelBody)
 	for members, want := range map[string]string{
 		`"node":2`:                "in the cluster already",
 		`"node":4,"replace":true`: "not in the cluster",
-		fmt.Sprintf(`"node":%d,"replace":true`, follower.id): "still runs",
+		fmt.Sprintf(`"node":%d,"replace":true`, follower.ID): "still runs",
 	} {
-		require.Contains(t, root.want(422, "POST /v1/cluster/add", `{"address":"127.0.0.1:1",`+members+"}"), want)
+		require.Contains(t, root.Want(422, "POST /v1/cluster/add", `{"address":"127.0.0.1:1",`+members+"}"), want)
 	}
-	require.True(t, decoded[api.StopVerdict](t, root.want(200, fmt.Sprint("GET /v1/cluster/can-stop?node=", follower.id), "")).CanStop)
-	root.want(204, "POST /v1/cluster/add", `{"node":4,"address":"127.0.0.1:1"}`)
-	root.want(204, "POST /v1/cluster/remove", `{"nodes":[4]}`)
+	require.True(t, servertest.Decoded[api.StopVerdict](t,
+		root.Want(200, fmt.Sprint("GET /v1/cluster/can-stop?node=", follower.ID), "")).CanStop)
+	root.Want(204, "POST /v1/cluster/add", `{"node":4,"address":"127.0.0.1:1"}`)
+	root.Want(204, "POST /v1/cluster/remove", `{"nodes":[4]}`)
 }
 
 func TestRefusalsOfOperationsWithoutUsers(t *testing.T) {
 	t.Parallel()
-	addr, _, _ := start(t, storage.Options{})
-	p, a := newPeer(t, addr), newAPI(t, addr)
-	require.Contains(t, a.want(401, "POST /v1/users", `{"user":"first","password":"password"}`), "--key-file")
-	require.Contains(t, a.want(422, "POST /v1/cluster/add", `{"node":2,"address":"127.0.0.1:1"}`),
+	addr, _, _ := servertest.Start(t, storage.Options{})
+	p, a := servertest.NewPeer(t, addr), servertest.NewAPI(t, addr)
+	require.Contains(t, a.Want(401, "POST /v1/users", `{"user":"first","password":"password"}`), "--key-file")
+	require.Contains(t, a.Want(422, "POST /v1/cluster/add", `{"node":2,"address":"127.0.0.1:1"}`),
 		"would start a new, empty cluster")
 
 	change := func(members string) string { return `topic.change {"changes":[{"name":"a",` + members + "}]}" }
@@ -209,8 +207,8 @@ func TestRefusalsOfOperationsWithoutUsers(t *testing.T) {
 		change(`"op":"alter","settings":[{"name":"a","value":"` + strings.Repeat("v", 101) + `"}]`): "length <= 100",
 	} {
 		name, argument, _ := strings.Cut(request, " ")
-		p.send(wire.CallRequest{Operation: name, Argument: []byte(argument)})
-		require.Contains(t, p.refused(wire.CodeInvalidMessage), want)
+		p.Send(wire.CallRequest{Operation: name, Argument: []byte(argument)})
+		require.Contains(t, p.Refused(wire.CodeInvalidMessage), want)
 	}
 	_, err := api.DeleteUser.Request(api.UserName{User: "a\xff"})
 	require.ErrorIs(t, err, api.ErrNotUTF8)
@@ -227,9 +225,9 @@ and otherwise in the body. Required members are bold. ` + "`/v1/openapi.json`" +
 
 func TestOperationsReferencePage(t *testing.T) {
 	t.Parallel()
-	_, s, _ := start(t, storage.Options{})
+	_, s, _ := servertest.Start(t, storage.Options{})
 	page := operationsHead + reference.Header("name", "route", "purpose", "members")
-	for _, op := range s.broker.Operations() {
+	for _, op := range s.Broker.Operations() {
 		members := slices.Sorted(maps.Keys(op.Schema().Properties))
 		for i, name := range members {
 			if slices.Contains(op.Schema().Required, name) {

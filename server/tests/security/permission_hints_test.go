@@ -1,4 +1,4 @@
-package server
+package security_test
 
 import (
 	"fmt"
@@ -11,13 +11,14 @@ import (
 
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/server/internal/servertest"
 )
 
 // hintTrial compares the hints about permissions in the API's responses with what the server then allows. It acts as
 // matrixUser, with one set of permissions.
 type hintTrial struct {
 	matrixTrial
-	api *httpAPI
+	api *servertest.API
 }
 
 // forEachPermissionSet runs a test with each list of permissions, and each time with new resources.
@@ -31,7 +32,7 @@ func forEachPermissionSet(t *testing.T, sets [][]string, test func(*hintTrial)) 
 				permissions = append(permissions, f.expand(p))
 			}
 			f.setPermissions(permissions)
-			s.user.http.t = t
+			s.user.http.T = t
 			test(&hintTrial{matrixTrial{matrixFixture: f}, s.user.http})
 		})
 	}
@@ -42,7 +43,7 @@ func hints[T any](x *hintTrial, path string) T {
 	x.t.Helper()
 	path = x.expand(path)
 	x.takeAuditedRefusals()
-	response := getJSON[T](x.api, path)
+	response := servertest.GetJSON[T](x.api, path)
 	assert.Empty(x.t, x.takeAuditedRefusals(), "GET %s", path)
 	return response
 }
@@ -50,7 +51,7 @@ func hints[T any](x *hintTrial, path string) T {
 // agrees checks that a request succeeds if the hint is true, and is refused otherwise.
 func (x *hintTrial) agrees(hint bool, route, body string) {
 	x.t.Helper()
-	status, response := x.api.call(x.expand(route), x.expand(body))
+	status, response := x.api.Call(x.expand(route), x.expand(body))
 	assert.Equal(x.t, hint, status < http.StatusBadRequest, "%s %s: %.300s", route, body, response)
 	assert.Less(x.t, status, http.StatusInternalServerError)
 }
@@ -75,7 +76,7 @@ func TestHintsOfGroups(t *testing.T) {
 			g := hints[api.Group](x, path)
 			may := g.Permissions
 			assert.Equal(x.t, may, hints[api.Group](x, path+"?topic=default").Permissions, "a filter must not matter")
-			status, _ := x.api.call(x.expand("GET /v1/topics/$dead"), "")
+			status, _ := x.api.Call(x.expand("GET /v1/topics/$dead"), "")
 			if name == "$queue" && status == http.StatusOK {
 				assert.Equal(x.t, x.expand("$dead"), g.DeadLetterTopic)
 			} else {
@@ -99,7 +100,7 @@ func TestHintsOfTopics(t *testing.T) {
 		{"delete *", "alter-configs *"},
 		{"admin *", "admin " + wire.AuditTopic},
 	}, func(x *hintTrial) {
-		require.NoError(x.t, x.node.current.broker.FlushAudit(x.t.Context()))
+		require.NoError(x.t, x.node.Instance().Broker.FlushAudit(x.t.Context()))
 		listed := hints[api.TopicList](x, "/v1/topics?search=$topic").Topics
 		listed = append(listed, hints[api.TopicList](x, "/v1/topics?search=_").Topics...)
 		listed = append(listed, hints[api.TopicList](x, "/v1/topics?search=default").Topics...)
@@ -186,7 +187,7 @@ func TestHintsOfTheCluster(t *testing.T) {
 		{"read " + wire.AuditTopic},
 		{"read " + wire.AccessAuditTopic},
 	}, func(x *hintTrial) {
-		require.NoError(x.t, x.node.current.broker.FlushAudit(x.t.Context()))
+		require.NoError(x.t, x.node.Instance().Broker.FlushAudit(x.t.Context()))
 		may := hints[struct{ Permissions map[string]bool }](x, "/v1/cluster").Permissions
 		require.Len(x.t, may, 7)
 		x.agrees(may["administer"], "GET /v1/node/hash?offset=0", "")
@@ -197,17 +198,17 @@ func TestHintsOfTheCluster(t *testing.T) {
 		quota := x.user.sendOverHTTP(x.t, setQuota)
 		assert.Equal(x.t, may["change_quotas"], quota.outcome == outcomeServed, quota.text)
 		assert.Equal(x.t, may["see_users"], len(hints[api.UserList](x, "/v1/users").Users) > 1)
-		changes, _ := x.api.call("GET /v1/topics/"+wire.AuditTopic+"/records?limit=1", "")
-		accesses, _ := x.api.call("GET /v1/topics/"+wire.AccessAuditTopic+"/records?limit=1", "")
+		changes, _ := x.api.Call("GET /v1/topics/"+wire.AuditTopic+"/records?limit=1", "")
+		accesses, _ := x.api.Call("GET /v1/topics/"+wire.AccessAuditTopic+"/records?limit=1", "")
 		assert.Equal(x.t, may["read_audit_log"], changes == http.StatusOK || accesses == http.StatusOK)
 	})
 }
 
 func TestHintsOfAClusterWithoutUsers(t *testing.T) {
 	t.Parallel()
-	a := newAPI(t, startCluster(t, 1).nodes[0].addr)
+	a := servertest.NewAPI(t, servertest.StartCluster(t, 1).Nodes[0].Address)
 	require.Equal(t, map[string]bool{
 		"administer": true, "monitor": true, "see_users": true, "see_quotas": true,
 		"change_users": false, "change_quotas": false, "read_audit_log": false,
-	}, getJSON[struct{ Permissions map[string]bool }](a, "/v1/cluster").Permissions)
+	}, servertest.GetJSON[struct{ Permissions map[string]bool }](a, "/v1/cluster").Permissions)
 }

@@ -1,4 +1,4 @@
-package server
+package security_test
 
 import (
 	"log/slog"
@@ -13,23 +13,25 @@ import (
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/server"
 	"github.com/zue-log/zue/server/internal/auth"
 	"github.com/zue-log/zue/server/internal/conn"
 	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/limit"
+	"github.com/zue-log/zue/server/internal/servertest"
 )
 
 // acceptedConn returns the server's side of a new connection, which logs in with the users of a node.
-func acceptedConn(t *testing.T, n *testNode) (*conn.Conn, *conn.Server) {
+func acceptedConn(t *testing.T, n *servertest.Node) (*conn.Conn, *conn.Server) {
 	l, err := net.ListenTCP("tcp", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)})
 	require.NoError(t, err)
 	defer l.Close()
-	o, accepted := n.current.conns.Options, make(chan *conn.Conn, 1)
+	o, accepted := n.Instance().Conns.Options, make(chan *conn.Conn, 1)
 	o.Logger, o.Protocols = slog.New(slog.DiscardHandler), []conn.Protocol{{Serve: func(c *conn.Conn) { accepted <- c }}}
-	s := conn.NewServer([]Listener{l}, o)
+	s := conn.NewServer([]server.Listener{l}, o)
 	s.Start()
 	defer s.StopAccepting()
-	_, err = dial(t, l.Addr().String()).Write([]byte("hello"))
+	_, err = servertest.Dial(t, l.Addr().String()).Write([]byte("hello"))
 	require.NoError(t, err)
 	c := <-accepted
 	t.Cleanup(c.Close)
@@ -37,29 +39,29 @@ func acceptedConn(t *testing.T, n *testNode) (*conn.Conn, *conn.Server) {
 }
 
 func TestAuthByToken(t *testing.T) {
-	ctx, c := t.Context(), startSecure(t, 3, false)
-	follower := c.followers(c.led)[0]
-	reader := connect(t, follower.addr, c.as("reader"))
+	ctx, c := t.Context(), servertest.StartSecure(t, 3, false)
+	follower := c.Followers(c.Led)[0]
+	reader := servertest.Connect(t, follower.Address, c.As("reader"))
 	token, id, err := reader.CreateToken(ctx, "reader", client.TokenOptions{Label: "ci"})
 	require.NoError(t, err)
 	_, _, err = reader.CreateToken(ctx, "writer", client.TokenOptions{})
-	requireCode(t, wire.CodeForbidden, err)
-	require.NoError(t, c.root.SetPassword(ctx, "reader", "another password"))
+	servertest.RequireCode(t, wire.CodeForbidden, err)
+	require.NoError(t, c.Root.SetPassword(ctx, "reader", "another password"))
 
 	session, server := acceptedConn(t, follower)
-	users := follower.current.users
+	users := follower.Instance().Users
 	require.NoError(t, session.AuthToken(token))
 	require.False(t, session.Unauthenticated())
 	require.True(t, users.Authorize(ctx, &session.Identity).Allows(api.PermissionRead, "mine"))
 	require.False(t, users.Authorize(ctx, &session.Identity).Allows(api.PermissionRead, "theirs"))
 	require.Zero(t, testing.AllocsPerRun(1000, func() { users.Authorize(ctx, &session.Identity) }))
-	caller := follower.current.broker.As(&session.Identity, new(limit.Meter))
+	caller := follower.Instance().Broker.As(&session.Identity, new(limit.Meter))
 	require.ErrorIs(t, caller.ChangeUsers(auth.UserChange{Op: auth.UserCreateToken, Name: "reader"}),
 		errcode.ClusterForbidden)
 
-	require.NoError(t, c.root.RevokeToken(ctx, "reader", id))
-	requireCode(t, wire.CodeUnknownUser, c.root.RevokeToken(ctx, "reader", id))
-	c.whole(c.led.Status().EndOffset)
+	require.NoError(t, c.Root.RevokeToken(ctx, "reader", id))
+	servertest.RequireCode(t, wire.CodeUnknownUser, c.Root.RevokeToken(ctx, "reader", id))
+	c.AwaitWhole(c.Led.Status().EndOffset)
 	require.ErrorContains(t, users.Authorize(ctx, &session.Identity).Err, "revoked")
 	for _, wrong := range []string{token, id, ""} {
 		require.ErrorIs(t, session.AuthToken(wrong), errcode.Unauthenticated)
@@ -69,32 +71,34 @@ func TestAuthByToken(t *testing.T) {
 	require.EqualValues(t, 3, server.Stats().FailedAuthentications)
 
 	// The leader tells the follower which tokens a new password has revoked.
-	stolen, stolenID, err := connect(t, follower.addr, c.as("writer")).CreateToken(ctx, "writer", client.TokenOptions{})
+	stolen, stolenID, err := servertest.Connect(t, follower.Address, c.As("writer")).CreateToken(ctx, "writer",
+		client.TokenOptions{})
 	require.NoError(t, err)
-	web := newAPI(t, follower.addr)
-	require.Contains(t, web.as("root").want(http.StatusOK, "POST /v1/users/writer/password/reset", `{"password":"a new one"}`), stolenID)
-	web.bearer(stolen).want(http.StatusUnauthorized, "GET /v1/topics", "")
-	require.Len(t, c.logged(`"token revoked" user=writer token=`+stolenID), 1)
-	audited := c.auditRecords(wire.AuditTopic)
+	web := servertest.NewAPI(t, follower.Address)
+	require.Contains(t, web.As("root").Want(http.StatusOK, "POST /v1/users/writer/password/reset",
+		`{"password":"a new one"}`), stolenID)
+	web.Bearer(stolen).Want(http.StatusUnauthorized, "GET /v1/topics", "")
+	require.Len(t, c.Logged(`"token revoked" user=writer token=`+stolenID), 1)
+	audited := c.AuditRecords(wire.AuditTopic)
 	require.Equal(t, "token revoked", audited[len(audited)-1].Event)
 	require.Equal(t, stolenID, audited[len(audited)-1].Details["token"])
 
-	require.Len(t, c.logged(`"token created" user=reader token=`+id+" by=reader"), 1)
-	c.requireChange(`"token revoked" user=reader token=` + id)
-	require.Empty(t, c.logged(strings.TrimPrefix(token, api.TokenPrefix)))
+	require.Len(t, c.Logged(`"token created" user=reader token=`+id+" by=reader"), 1)
+	requireChange(c, `"token revoked" user=reader token=`+id)
+	require.Empty(t, c.Logged(strings.TrimPrefix(token, api.TokenPrefix)))
 }
 
 func TestTokenExpires(t *testing.T) {
 	t.Parallel()
-	ctx, c := t.Context(), startSecure(t, 1, false)
-	session, _ := acceptedConn(t, c.led)
-	_, _, err := c.root.CreateToken(ctx, "reader", client.TokenOptions{Expires: time.UnixMilli(0)})
-	requireCode(t, wire.CodeInvalidUser, err)
+	ctx, c := t.Context(), servertest.StartSecure(t, 1, false)
+	session, _ := acceptedConn(t, c.Led)
+	_, _, err := c.Root.CreateToken(ctx, "reader", client.TokenOptions{Expires: time.UnixMilli(0)})
+	servertest.RequireCode(t, wire.CodeInvalidUser, err)
 	expires := time.Now().Add(2 * time.Second)
-	token, _, err := c.root.CreateToken(ctx, "reader", client.TokenOptions{Expires: expires})
+	token, _, err := c.Root.CreateToken(ctx, "reader", client.TokenOptions{Expires: expires})
 	require.NoError(t, err)
 	require.NoError(t, session.AuthToken(token))
 	time.Sleep(time.Until(expires))
-	require.ErrorContains(t, c.led.current.users.Authorize(ctx, &session.Identity).Err, "expired")
+	require.ErrorContains(t, c.Led.Instance().Users.Authorize(ctx, &session.Identity).Err, "expired")
 	require.ErrorIs(t, session.AuthToken(token), errcode.Unauthenticated)
 }
