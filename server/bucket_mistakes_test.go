@@ -72,13 +72,13 @@ func TestMinorityWithAnotherBucket(t *testing.T) {
 	t.Parallel()
 	shared := t.TempDir()
 	c := servertest.StartCluster(t, 3, func(o *server.MemberOptions) {
-		o.Conf.Static = true
 		tierTo(shared)(o)
 		if o.Self == 3 {
 			tierTo(o.Dir + "-bucket")(o)
 		}
 	})
 	c.AwaitWhole(0)
+	c.MakeLeader(c.Nodes[0])
 	appendTiered(c.Nodes[0])
 	awaitTiered(c.Nodes[1], 100)
 	requireReadable(c.Nodes[1], 0, 100)

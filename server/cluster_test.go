@@ -115,7 +115,7 @@ func TestClusterPipelines(t *testing.T) {
 		o.Storage.SegmentBytes = 16 << 20
 		// With the race detector on a busy machine, this load can occupy the leader for longer than the default
 		// timeouts.
-		o.Conf.Static = true
+		o.Conf.ElectionTimeout = 30 * time.Second
 		o.Conf.Timeout = servertest.Patience
 		o.Conf.Heartbeat = 5 * time.Second
 	})

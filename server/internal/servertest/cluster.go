@@ -180,6 +180,21 @@ func (c *Cluster) Leader() (led *Node) {
 	return led
 }
 
+// MakeLeader waits until n leads, and transfers the leadership to it if another node has been elected.
+func (c *Cluster) MakeLeader(n *Node) {
+	c.T.Helper()
+	c.Eventually(fmt.Sprintf("node %d as the leader", n.ID), func() error {
+		led := c.Leader()
+		if led == n {
+			return nil
+		}
+		if _, err := led.Instance().Node.Transfer(c.T.Context(), n.ID); err != nil {
+			return err
+		}
+		return fmt.Errorf("node %d still leads", led.ID)
+	})
+}
+
 // Followers returns the other nodes.
 func (c *Cluster) Followers(led *Node) (f []*Node) {
 	for _, n := range c.Nodes {

@@ -16,7 +16,6 @@ import (
 
 	"github.com/zue-log/zue/internal/health"
 	"github.com/zue-log/zue/net/api"
-	"github.com/zue-log/zue/server"
 	"github.com/zue-log/zue/server/internal/servertest"
 )
 
@@ -49,7 +48,7 @@ func (c *directCluster) runIntoLoss(t *testing.T, offset int, text string) {
 
 func TestLostBundlesCanBePassed(t *testing.T) {
 	t.Parallel()
-	c := startDirect(t, func(o *server.MemberOptions) { o.Conf.Static = true })
+	c := startDirect(t)
 	ctx, web := t.Context(), servertest.NewAPI(t, c.follower.Address)
 	c.produce(t, c.led, "first")
 	c.produce(t, c.led, "missing-1", "missing-2")
@@ -103,7 +102,7 @@ func TestLostBundlesCanBePassed(t *testing.T) {
 
 func TestLostBundlesOfTransactionAndAtTheEnd(t *testing.T) {
 	t.Parallel()
-	c := startDirect(t, func(o *server.MemberOptions) { o.Conf.Static = true })
+	c := startDirect(t)
 	ctx, web := t.Context(), servertest.NewAPI(t, c.led.Address)
 	// Only the follower has the bundles in its cache, and all readers use the leader.
 	producer := servertest.KafkaClient(t, c.led.Address, kgo.TransactionalID("t"),

@@ -334,7 +334,8 @@ func homes(t *testing.T, n *servertest.Node, clientID string) (leaders []int32) 
 
 func TestHomes(t *testing.T) {
 	t.Parallel()
-	c := startDirect(t, func(o *server.MemberOptions) { o.Conf.Static = true })
+	c := startDirect(t)
+	c.MakeLeader(c.Nodes[0])
 	awaitHomes := func(clientID string, want ...int32) {
 		t.Helper()
 		for _, n := range c.Nodes[:2] {
@@ -467,7 +468,6 @@ func TestDirectWriteToCopyOfBucket(t *testing.T) {
 	t.Parallel()
 	copied := filepath.Join(t.TempDir(), "copy")
 	c := startDirect(t, func(o *server.MemberOptions) {
-		o.Conf.Static = true
 		if _, err := os.Stat(copied); err == nil {
 			o.Backup.Bucket = bucket.Dir{Path: copied}
 		}

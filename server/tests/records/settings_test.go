@@ -130,13 +130,12 @@ func TestRetentionFlagNeedsAMajority(t *testing.T) {
 			t.Parallel()
 			k := servertest.StartCluster(t, 3, func(o *server.MemberOptions) {
 				o.CleanInterval = 10 * time.Millisecond
-				o.Conf.Static = true // node 1 leads
 				if o.Self == 1 {
 					setFlag(o)
 				}
 			})
-			leader := k.Leader()
-			require.EqualValues(t, 1, leader.ID)
+			leader := k.Nodes[0]
+			k.MakeLeader(leader)
 			fill := func(topic string, settings client.Settings) (expired func() error) {
 				p := partitionWith(t, leader.Address, topic, settings)
 				for range 2 {
