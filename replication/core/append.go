@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"time"
 
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/tracker"
@@ -35,273 +34,10 @@ var (
 	ErrStopped = errors.New("the node has stopped; the records may be in the log")
 )
 
-// ErrInvalidAppend reports a malformed request, such as an empty append, or a change of metadata that also has record
-// batches. Nothing was appended.
-var ErrInvalidAppend = errors.New("invalid append")
-
-// appendKind says what an [Append] is for.
-type appendKind uint8
-
-// The kinds of appends, by what the log entry holds.
-const (
-	appendBatches  appendKind = iota // record batches (NewAppend, or filled in by the caller to avoid a copy)
-	appendProposal                   // a change of the cluster's metadata that the caller proposes (NewControl)
-	appendChanges                    // changes of topics (NewChanges); only one such append may be in flight
-	appendLevel                      // a newer data format (NewLevel), if the members and the saved state allow it
-	appendInternal                   // metadata that the core writes by itself, such as a checkpoint (newInternalEntry)
-)
-
-// Append is a request to append one entry to the log, and also holds the result. [NewAppend], [NewChanges] and the
-// other constructors each return one kind of request, and the zero value is a request for record batches. The core owns
-// an Append from the call of [Core.Append] until it returns it in [Output.Appends].
-type Append struct {
-	// Data begins with Headroom(len(Batches)) free bytes for the entry's header. The batches follow in their order. The
-	// caller may reuse Data after a success, but not after an error, because a disk write may still be reading it.
-	Data []byte
-	// Batches are appended atomically, and must be for distinct partitions. If Independent is set, each batch is
-	// instead appended, refused or recognized as a duplicate by itself, and batches may share a partition unless they
-	// also share a producer. A refused batch then has its own Err, which is valid only if the append as a whole
-	// succeeds.
-	Batches     []Batch
-	Independent bool
-	// Imported must be set exactly if the batches are for topics that are being imported from Kafka: see
-	// docs/internals/import.md. Such batches must state their expected offset, and have no producer id. They may skip
-	// offsets, and a partition may have several. Imported cannot be combined with Independent.
-	Imported bool
-	// Tag and Started are for the caller. The core does not use them.
-	Tag     any
-	Started time.Time
-
-	// Err is nil if the append succeeded. It wraps storage.ErrTooLarge if the entry would exceed storage.MaxEntryBytes.
-	// After that error, and after one of package catalog, nothing was appended, and nothing will be.
-	Err error
-	// Index is the index of the entry. If the entry issues a producer id, catalog.ProducerReader.ID derives it from
-	// Index.
-	Index uint64
-	// Term is the term of the entry. Copies is the number of voters on which it is known to be durable.
-	Term   uint64
-	Copies int
-	// Leader is the current leader if Err is ErrNotLeader; 0 if unknown.
-	Leader NodeID
-	// ChangeErrors has an error for each change of [NewChanges] that was refused, otherwise nil.
-	ChangeErrors []error
-
-	kind         appendKind        // selects which of the next four fields is used, if any
-	topicChanges []catalog.Change  // topics to create, delete or alter
-	proposal     *catalog.Proposal // another change of the metadata
-	level        catalog.Level     // a new format level
-	control      []byte            // the body of a metadata entry that the core itself appends
-
-	// ignoresQuorum lets the entry be proposed while only a majority of the voters is in sync, even if Config.Quorum
-	// asks for more.
-	ignoresQuorum bool
-
-	size         int    // bytes of MaxInFlightBytes that it uses
-	term         uint64 // in which it was proposed to raft
-	startTick    uint64 // tick at which the core received the append
-	deadlineTick uint64 // tick at which it fails if its outcome is still unknown after a loss of leadership
-	minCopies    int    // least number of voters that have the entry once it is committed
-}
-
-// Batch is a record batch of an [Append], and its result.
-type Batch struct {
-	Partition uint32
-	Length    int    // in bytes, from the attributes on
-	Checksum  uint32 // CRC-32C of the batch
-	// Sender is the client's user. The batch's producer id must belong to it.
-	Sender catalog.UserHash
-	// Conditional makes the append fail with storage.ErrNotAtEnd unless the partition ends at ExpectedEnd.
-	Conditional bool
-	ExpectedEnd uint64
-	// SkippedOffsets is how many offsets to skip after ExpectedEnd, so that a batch imported from Kafka keeps its
-	// original offset. It must be 0 in other batches.
-	SkippedOffsets uint64
-	// Essential lets the batch use the last of the disk reserve, like the entries that remove records. It is for a
-	// small batch without which no records can be removed, such as the audit record of an administrator's trim.
-	Essential bool
-
-	// BaseOffset is the offset of the first record in the partition.
-	BaseOffset uint64
-	// Duplicate reports that the log already had the batch.
-	Duplicate bool
-	// Err is why the batch was refused.
-	Err error
-
-	header          batch.Header
-	control         bool
-	bundle          *batch.BundleID  // of a stub; otherwise nil
-	markers         []catalog.Marker // of a control batch
-	prevInPartition *Batch           // the batch before it in its append that has the same partition, or nil
-}
-
-// SharesSequence reports whether two batches are from the same producer, for the same partition. They cannot be in one
-// append, because the catalog checks a producer's sequence against earlier entries only. Both must have passed
-// [Append.Check].
-func (b *Batch) SharesSequence(other *Batch) bool {
-	return b.Partition == other.Partition && b.header.ProducerID >= 0 && b.header.ProducerID == other.header.ProducerID
-}
-
-// OffsetCount returns the number of offsets that the batch takes up. It is valid when the append is complete.
-func (b *Batch) OffsetCount() uint32 { return uint32(b.header.LastOffsetDelta) + 1 }
-
-// Headroom returns the number of bytes that [Append.Data] must leave free before this many batches. The core writes the
-// entry's header and table of batches there, so that it need not copy the batches.
-func Headroom(batches int) int { return EnvelopeBytes + batch.TableBytes(batches) }
-
-// NewAppend returns a request to append batches. bodies[i] has the encoded bytes of batches[i], whose Length it sets.
-// It copies the bodies into one buffer, and leaves room at the front (Headroom) for the core to describe the batches.
-func NewAppend(batches []Batch, bodies ...[]byte) Append {
-	size := Headroom(len(batches))
-	for i := range batches {
-		batches[i].Length = len(bodies[i])
-		size += len(bodies[i])
-	}
-	data := make([]byte, Headroom(len(batches)), size)
-	for _, body := range bodies {
-		data = append(data, body...)
-	}
-	return Append{Data: data, Batches: batches}
-}
-
-// NewChanges returns a request to create, delete or alter topics. Each change succeeds or fails by itself: see
-// [Append.ChangeErrors].
-func NewChanges(changes ...catalog.Change) *Append {
-	return &Append{kind: appendChanges, topicChanges: changes}
-}
-
-// NewControl returns a request to append a control entry, which holds the change of metadata that p describes. The
-// request fails with the errors of the proposal, and with [ErrNotLeader] if the proposal was made for another term.
-func NewControl(p *catalog.Proposal) *Append { return &Append{kind: appendProposal, proposal: p} }
-
 // newInternalEntry returns a request for a metadata entry that the core appends on its own initiative, such as a part
 // of a checkpoint. No caller waits for the request, so it never appears in Output.Appends.
 func (c *Core) newInternalEntry(body []byte) *Append {
 	return &Append{kind: appendInternal, control: body, startTick: c.ticks}
-}
-
-// Check returns the error with which [Core.Append] would reject the request as invalid, or nil.
-func (a *Append) Check() error {
-	switch {
-	case a.kind != appendBatches && len(a.Batches) > 0:
-		return fmt.Errorf("%w: a control entry cannot have batches", ErrInvalidAppend)
-	case a.empty():
-		return fmt.Errorf("%w: it is empty", ErrInvalidAppend)
-	case a.kind == appendProposal:
-		return a.proposal.Err // a change of metadata carries its own validation error
-	}
-	return a.parse()
-}
-
-// empty reports whether the request lacks the batches or changes that its kind calls for.
-func (a *Append) empty() bool {
-	switch a.kind {
-	case appendBatches:
-		return len(a.Batches) == 0
-	case appendProposal:
-		return a.proposal == nil || a.proposal.Empty()
-	case appendChanges:
-		return len(a.topicChanges) == 0
-	}
-	return false
-}
-
-// parse decodes the header of each record batch in a.Data, and checks that the batches form a valid entry.
-func (a *Append) parse() (err error) {
-	// a.Data begins with free space for the entry's header. The batches follow it.
-	rest := a.Data[min(Headroom(len(a.Batches)), len(a.Data)):]
-	var records int64
-	if limit := storage.MaxEntryBytes - batch.TableBytes(len(a.Batches)); len(rest) > limit {
-		return fmt.Errorf("append of %d bytes: %w (at most %d bytes)", len(rest), storage.ErrTooLarge, limit)
-	}
-	for i := range a.Batches {
-		b := &a.Batches[i]
-		if b.Length < 0 || b.Length > len(rest) {
-			return fmt.Errorf("batch of %d bytes in %d bytes: %w", b.Length, len(rest), batch.ErrMalformed)
-		}
-		b.prevInPartition = nil
-		if b.header, err = batch.ParseHeader(rest[:b.Length]); err != nil {
-			return err
-		}
-		b.control = batch.Control(rest)
-		b.markers = nil
-		if err := b.parseStub(rest[:b.Length]); err != nil {
-			return err
-		}
-		if err := a.checkOffsets(b); err != nil {
-			return err
-		}
-		if b.control {
-			if b.markers, err = catalog.Markers(rest[:b.Length]); err != nil {
-				return err
-			}
-		}
-		records += int64(b.OffsetCount())
-		rest = rest[b.Length:]
-	}
-	if records > batch.MaxRecords {
-		return fmt.Errorf("append of %d records: %w (at most %d records)",
-			records, storage.ErrTooLarge, batch.MaxRecords)
-	}
-	// Point each batch to the previous one of the same partition, whose offsets it must continue.
-	return a.link()
-}
-
-// parseStub sets b.bundle if the batch is a stub.
-func (b *Batch) parseStub(body []byte) error {
-	b.bundle = nil
-	if !batch.IsStub(body) {
-		return nil
-	}
-	stub, err := batch.ParseStub(body)
-	b.bundle = new(stub.Bundle)
-	return err
-}
-
-// checkOffsets validates the offsets of a batch. An ordinary batch must have a record at each of its offsets. A batch
-// imported from Kafka keeps its original offsets, so it may have gaps within it and before it.
-func (a *Append) checkOffsets(b *Batch) error {
-	hasGaps := int64(b.header.Count) != int64(b.OffsetCount()) || b.SkippedOffsets > 0
-	hasProducer := b.header.ProducerID >= 0 || b.header.Transactional()
-	switch {
-	case !a.Imported && hasGaps:
-		return fmt.Errorf("batch of %d records that takes up %d offsets: %w",
-			b.header.Count, b.SkippedOffsets+uint64(b.OffsetCount()), batch.ErrMalformed)
-	case !a.Imported:
-		return nil
-	case a.Independent || !b.Conditional || b.control || hasProducer:
-		return fmt.Errorf("%w: an imported batch must be conditional, "+
-			"and cannot be independent, a control batch, or a producer's", ErrInvalidAppend)
-	case b.SkippedOffsets > catalog.MaxImportOffset || b.ExpectedEnd > catalog.MaxImportOffset-b.SkippedOffsets:
-		return fmt.Errorf("%w: an imported batch cannot begin after offset %d",
-			ErrInvalidAppend, uint64(catalog.MaxImportOffset))
-	}
-	return nil
-}
-
-// link points each batch to the append's previous batch for the same partition, whose offsets it must continue.
-// Two batches for one partition are an error, except in two cases:
-//   - They are imported from Kafka.
-//   - Each can fail on its own (a.Independent), and they are not from the same producer.
-func (a *Append) link() error {
-	if len(a.Batches) < 2 {
-		return nil
-	}
-	last := make(map[uint32]*Batch, len(a.Batches))
-	for i := range a.Batches {
-		b := &a.Batches[i]
-		b.prevInPartition = last[b.Partition]
-		last[b.Partition] = b
-		if a.Imported || a.Independent && b.header.ProducerID < 0 {
-			continue
-		}
-		for other := b.prevInPartition; other != nil; other = other.prevInPartition {
-			if !a.Independent || b.SharesSequence(other) {
-				return fmt.Errorf("two batches for partition %d: %w: each partition can have one",
-					b.Partition, batch.ErrMalformed)
-			}
-		}
-	}
-	return nil
 }
 
 // Append starts to append one entry to the replicated log. When the request has succeeded or failed, [Core.Ready]
@@ -577,56 +313,31 @@ func (c *Core) assignOffsets(a *Append) bool {
 	if c.appends.mayAffect(a) && !c.syncCatalogOrReject(a) {
 		return false
 	}
-	var (
-		leftOut        int              // number of batches that are refused or are duplicates
-		duplicateIndex uint64           // the newest log entry that holds the original of a duplicate
-		refused        error            // of the first refused batch
-		markers        []catalog.Marker // the transaction markers in the batches accepted so far
-	)
 	everythingFits := c.quorumHasSpace(SpaceForAll)
-	for i := range a.Batches {
-		b := &a.Batches[i]
-		b.Duplicate = false
-		b.Err = ErrDiskFull
+	placed := a.place(c.catalog, func(b *Batch) error {
+		switch {
 		// Disks that are too full for users' topics may still have space for a batch of an internal topic.
-		if everythingFits || c.quorumHasSpace(c.freeSpaceForBatch(b)) {
-			b.Err = c.assignOffset(b, markers, &duplicateIndex)
+		case !everythingFits && !c.quorumHasSpace(c.freeSpaceForBatch(b)):
+			return ErrDiskFull
+		case c.catalog.IsReadOnlyDrill() && !c.isInternalPartition(b.Partition):
+			return catalog.ErrDrill
 		}
-		if a.Imported && !errors.Is(b.Err, catalog.ErrUnknown) {
-			b.Err = cmp.Or(c.catalog.CheckImported(b.Partition), b.Err)
-		}
-		if b.leftOut() {
-			leftOut++
-		} else {
-			markers = append(markers, b.markers...)
-		}
-		refused = cmp.Or(refused, b.Err)
-		if a.Independent {
-			continue
-		}
-		// An atomic append must consist either entirely of duplicates or entirely of new batches.
-		accepted := i + 1 - leftOut
-		if b.Err == nil && leftOut > 0 && accepted > 0 {
-			b.Err = fmt.Errorf("%w: only some of the batches were appended before", catalog.ErrGap)
-			refused = b.Err
-		}
-		if refused != nil {
-			c.refuse(refusal{append: a, err: refused})
-			return false
-		}
-	}
+		return nil
+	})
 	switch {
-	case leftOut == 0:
+	case !a.Independent && placed.refused != nil:
+		c.refuse(refusal{append: a, err: placed.refused})
+	case placed.leftOut == 0:
 		return true
-	case leftOut < len(a.Batches):
+	case placed.leftOut < len(a.Batches):
 		a.leaveOut()
 		return true
-	case refused != nil:
+	case placed.refused != nil:
 		// No batch is new. The refused ones have their own errors, and the others are duplicates.
-		c.refuse(refusal{append: a, duplicateIndex: duplicateIndex})
+		c.refuse(refusal{append: a, duplicateIndex: placed.duplicateIndex})
 	default:
 		// All batches are duplicates, so wait until their originals are acknowledged.
-		c.awaitDuplicate(a, duplicateIndex)
+		c.awaitDuplicate(a, placed.duplicateIndex)
 	}
 	return false
 }
@@ -649,96 +360,6 @@ func (c *Core) awaitDuplicate(a *Append, index uint64) {
 	default:
 		c.awaitQuorum(a, &tailEntry{index: index, term: p.Term})
 	}
-}
-
-// leftOut reports whether the batch is omitted from the log entry, because it was refused or is a duplicate.
-func (b *Batch) leftOut() bool { return b.Err != nil || b.Duplicate }
-
-// leaveOut removes the refused and duplicate batches from a.Data.
-func (a *Append) leaveOut() {
-	from := Headroom(len(a.Batches))
-	to := from
-	for i := range a.Batches {
-		b := &a.Batches[i]
-		if !b.leftOut() {
-			to += copy(a.Data[to:], a.Data[from:from+b.Length])
-		}
-		from += b.Length
-	}
-	a.Data = a.Data[:to]
-}
-
-// hasMarker reports whether the append contains a transaction marker.
-func (a *Append) hasMarker() bool {
-	for i := range a.Batches {
-		if len(a.Batches[i].markers) > 0 {
-			return true
-		}
-	}
-	return false
-}
-
-// hasProducer reports whether one of the batches has a producer id.
-func (a *Append) hasProducer() bool {
-	for i := range a.Batches {
-		if a.Batches[i].header.ProducerID >= 0 {
-			return true
-		}
-	}
-	return false
-}
-
-// assignOffset validates a batch against the state of its partition, producer and transaction, and sets b.BaseOffset to
-// its base offset. If the log already has the batch, it sets b.Duplicate, and raises *duplicateIndex to the index of
-// the entry that holds it. markers are the transaction markers that precede the batch in the new entry.
-func (c *Core) assignOffset(b *Batch, markers []catalog.Marker, duplicateIndex *uint64) (err error) {
-	if c.catalog.IsReadOnlyDrill() && !c.isInternalPartition(b.Partition) {
-		return catalog.ErrDrill
-	}
-	if b.BaseOffset, err = c.catalog.EndOffset(b.Partition); err != nil {
-		return err
-	}
-	// A control batch must fail together with the records before it. The check of b.ExpectedEnd below is not enough,
-	// because the offset could match by chance.
-	if b.control && b.prevInPartition != nil && b.prevInPartition.leftOut() {
-		return fmt.Errorf("%w: the records before the control batch were refused", storage.ErrNotAtEnd)
-	}
-	// If this entry already has an accepted batch for the partition, continue after that batch.
-	for before := b.prevInPartition; before != nil; before = before.prevInPartition {
-		if !before.leftOut() {
-			b.BaseOffset = before.BaseOffset + uint64(before.OffsetCount())
-			break
-		}
-	}
-	if b.header.ProducerID >= 0 {
-		if err := c.catalog.CheckTransaction(&b.header, markers); err != nil {
-			return err
-		}
-		originalOffset, originalIndex, duplicate, err := c.catalog.CheckProducer(b.Sender, b.Partition, &b.header)
-		if err != nil {
-			return err
-		}
-		if planted.Bug("stub appended twice") {
-			duplicate = duplicate && b.bundle == nil
-		}
-		if duplicate {
-			b.Duplicate = true
-			b.BaseOffset = originalOffset
-			*duplicateIndex = max(*duplicateIndex, originalIndex)
-			return nil
-		}
-	}
-	if b.bundle != nil {
-		if err := c.catalog.CheckStub(b.Partition, *b.bundle); err != nil {
-			return err
-		}
-	}
-	if b.Conditional && b.ExpectedEnd != b.BaseOffset {
-		return fmt.Errorf("%w: it ends at offset %d, not at %d", storage.ErrNotAtEnd, b.BaseOffset, b.ExpectedEnd)
-	}
-	// Only batches that are imported from Kafka skip offsets.
-	b.BaseOffset += b.SkippedOffsets
-	return nil
 }
 
 // minCopies returns a lower bound for the number of voters that have the entry at index on disk once it is committed.
