@@ -216,7 +216,7 @@ func (in *instance) describeBucket(st *api.Status) {
 		}
 		st.Warnings = append(st.Warnings, warning)
 	}
-	if err := in.broker.BucketLoss(); err != nil {
+	if err := in.direct.BucketLoss(); err != nil {
 		st.Warnings = append(st.Warnings, fmt.Sprintf("cannot upload the records of direct topics (%v): "+
 			"check the bucket, this node's permission to write to it, and the network", err))
 	}
@@ -252,14 +252,14 @@ func (in *instance) describeBucket(st *api.Status) {
 
 // directStatus returns the state of the direct topics.
 func (in *instance) directStatus(o *replication.Backup, uploads *replication.BackupStatus) api.DirectStatus {
-	bundles := in.broker.Bundles()
+	bundles := in.direct.Bundles()
 	st := api.DirectStatus{
 		Topics:        len(in.node.Catalog().Objects().DirectTopics().Topics),
 		Bundles:       bundles.Bundles,
 		Bytes:         bundles.Bytes,
 		Failures:      bundles.Failures,
 		Repeats:       bundles.Repeats,
-		SlowProducer:  in.broker.SlowProducer(),
+		SlowProducer:  in.direct.SlowProducer(),
 		WaitingBytes:  in.broker.Limits.Direct.Taken(),
 		FoldersToCopy: uploads.Direct.FoldersToCopy,
 		Damage:        textOf(uploads.Direct.Damage),

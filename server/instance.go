@@ -21,15 +21,20 @@ import (
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/replication/rebuild"
 	"github.com/zue-log/zue/replication/scheduler"
+	"github.com/zue-log/zue/server/internal/admin"
+	"github.com/zue-log/zue/server/internal/audit"
 	"github.com/zue-log/zue/server/internal/auth"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/cluster"
 	"github.com/zue-log/zue/server/internal/conn"
 	"github.com/zue-log/zue/server/internal/coordinator"
+	"github.com/zue-log/zue/server/internal/direct"
 	"github.com/zue-log/zue/server/internal/kafka"
 	"github.com/zue-log/zue/server/internal/limit"
 	"github.com/zue-log/zue/server/internal/native"
 	"github.com/zue-log/zue/server/internal/oidc"
+	"github.com/zue-log/zue/server/internal/outage"
+	"github.com/zue-log/zue/server/internal/registry"
 	"github.com/zue-log/zue/server/internal/web"
 	"github.com/zue-log/zue/storage"
 )
@@ -55,7 +60,10 @@ type instance struct {
 	hasUsers chan struct{}  // closed when users is set, and knows whether clients must authenticate
 	sso      *oidc.Provider // nil: single sign-on is off
 	broker   *broker.Broker
+	schemas  *registry.Service
 	groups   *coordinator.Coordinator
+	direct   *direct.Service
+	admin    *admin.Admin
 	web      *web.Server // nil: HTTP is off
 	conns    *conn.Server
 	backups  backupLister
@@ -313,24 +321,20 @@ func (in *instance) serve() {
 		in.users.RequireAuth()
 	}
 	in.settingUp.Store(!o.Setup.empty())
+	schemas := registry.NewStore(in.node)
 	brokerOptions := broker.Options{
 		Scheduler:     scheduler.Goroutines{},
 		Log:           in.log,
-		Dir:           o.Dir,
 		Sync:          o.Storage.Sync,
 		Node:          in.node,
 		Cluster:       in.cluster,
-		Keys:          m.keys,
 		Users:         in.users,
 		Limits:        limit.New(o.Server.plan()),
-		SettingUp:     in.settingUp.Load,
-		Describe:      in.describe,
+		Schemas:       schemas,
 		DiskTight:     in.node.DiskTight,
 		DiskSpace:     func() (free, size int64) { return diskSpace(o.Dir) },
-		ScrubInterval: o.Server.ScrubInterval,
-		ScrubRate:     o.Server.ScrubRate,
 		Self:          o.Self,
-		AuditInterval: broker.DefaultAuditInterval,
+		AuditInterval: audit.DefaultInterval,
 		Logger:        m.logger,
 	}
 	if o.test.tune != nil {
@@ -339,22 +343,14 @@ func (in *instance) serve() {
 	in.startSSO(brokerOptions.Limits.Stopping)
 	close(in.hasUsers)
 	in.broker = broker.New(brokerOptions)
-	broker.Handle(in.broker, api.ListClients, in.listClients)
-	in.backups.busy = make(chan struct{}, 1)
-	broker.Handle(in.broker, api.ListBackups, in.listBackups)
-	broker.Handle(in.broker, api.Promote, in.requestPromotion)
-	in.groups = coordinator.New(in.broker, in.node, coordinator.Options{
-		OffsetsRetention: o.Server.minOffsetsRetention(), KeepStaleOffsets: o.Server.OffsetsRetention == 0,
-		TransactionalIDRetention: o.Server.TransactionalIDRetention,
-		MaxTransactionTimeout:    o.Server.MaxTransactionTimeout,
-	})
+	in.startServices(schemas)
 	in.conns = conn.NewServer(o.listeners(), conn.Options{
 		Protocols:   in.startProtocols(brokerOptions.Limits),
 		Limits:      brokerOptions.Limits,
 		Keys:        m.keys,
 		Users:       in.users,
 		SSO:         in.sso,
-		Audit:       in.broker.AuditTally(),
+		Audit:       &in.broker.Audit.Tally,
 		Alone:       in.cluster.Alone,
 		Logger:      m.logger,
 		Descriptors: fileLimitMinus(reservedFiles),
@@ -370,6 +366,30 @@ func (in *instance) serve() {
 	if !o.Setup.empty() {
 		in.background.Go(in.setUp)
 	}
+}
+
+// startServices starts the packages above the broker, which register their operations in it. That must be complete
+// before the protocols start.
+func (in *instance) startServices(schemas *registry.Store) {
+	o := &in.member.opts
+	in.schemas = registry.NewService(in.broker, schemas)
+	in.groups = coordinator.New(in.broker, in.node, coordinator.Options{
+		OffsetsRetention: o.Server.minOffsetsRetention(), KeepStaleOffsets: o.Server.OffsetsRetention == 0,
+		TransactionalIDRetention: o.Server.TransactionalIDRetention,
+		MaxTransactionTimeout:    o.Server.MaxTransactionTimeout,
+	})
+	in.direct = direct.New(in.broker, direct.Options{
+		Node: in.node, Cluster: in.cluster, AppendTransactional: in.groups.Append,
+	})
+	in.admin = admin.New(in.broker, admin.Options{
+		Dir: o.Dir, Node: in.node, Cluster: in.cluster, Keys: in.member.keys, Schemas: schemas, Direct: in.direct,
+		Describe: in.describe, SettingUp: in.settingUp.Load,
+		ScrubInterval: o.Server.ScrubInterval, ScrubRate: o.Server.ScrubRate,
+	})
+	broker.Handle(in.broker, api.ListClients, in.listClients)
+	in.backups.busy = make(chan struct{}, 1)
+	broker.Handle(in.broker, api.ListBackups, in.listBackups)
+	broker.Handle(in.broker, api.Promote, in.requestPromotion)
 }
 
 // startSSO turns on single sign-on if it is configured, and fetches the provider's keys until ctx ends.
@@ -393,9 +413,9 @@ func (in *instance) startProtocols(limits *limit.Limits) []conn.Protocol {
 	protocols := []conn.Protocol{in.peerProtocol()}
 	if !o.HTTP.Off {
 		in.web = web.New(web.Options{
-			Access: in.broker.As, Operations: in.broker.Operations(), Monitor: in.broker, Addresses: in.cluster,
-			Users: in.users, Keys: m.keys, Limits: limits, SSO: in.sso,
-			Groups: in.groups, Metrics: m.metrics, SentBytes: func() uint64 { return in.conns.Stats().SentBytes },
+			Access: in.broker.As, Operations: in.broker.Operations(), Monitor: in.admin.Monitor,
+			Addresses: in.cluster, Users: in.users, Keys: m.keys, Limits: limits, SSO: in.sso, Schemas: in.schemas,
+			Groups: in.groups, Metrics: m.metrics, Connections: func() conn.Stats { return in.conns.Stats() },
 			Hosts: o.HTTP.Hosts, Origins: o.HTTP.Origins, ReadOnly: o.HTTP.ReadOnly, Pprof: o.HTTP.Pprof,
 		})
 		protocols = append(protocols, in.web.Protocol())
@@ -405,6 +425,10 @@ func (in *instance) startProtocols(limits *limit.Limits) []conn.Protocol {
 		protocols = append(protocols, kafka.Protocol(kafka.Options{
 			Access:            in.broker.As,
 			Coordinator:       in.groups,
+			Direct:            in.direct,
+			Topics:            in.admin.Topics,
+			Users:             in.admin.Users,
+			Nodes:             in.admin.Nodes,
 			SSO:               in.sso != nil,
 			SpreadReplays:     !o.Server.NoSpreadReplays,
 			AutoCreate:        !o.Server.NoAutoCreate,
@@ -413,7 +437,7 @@ func (in *instance) startProtocols(limits *limit.Limits) []conn.Protocol {
 			SegmentBytes:      cmp.Or(o.Storage.SegmentBytes, storage.DefaultSegmentBytes),
 		}))
 	}
-	return append(protocols, native.Protocol(in.broker.As, "zue-server/"+Version))
+	return append(protocols, native.Protocol(in.broker.As, in.admin.Backups, "zue-server/"+Version))
 }
 
 // describe completes a node's status with what the broker does not know itself: connections, the machine, transactions,
@@ -500,8 +524,8 @@ func (in *instance) runHousekeeping() {
 	m := in.member
 	limits := in.broker.Limits
 	// An Episode logs a problem when it begins, once a minute while it lasts, and when it ends.
-	space := broker.Episode{Began: "the disk is almost full", Ended: "the disk has free space again"}
-	rollback := broker.Episode{Began: "the server refuses its clients", Ended: "the server serves its clients again"}
+	space := outage.Episode{Began: "the disk is almost full", Ended: "the disk has free space again"}
+	rollback := outage.Episode{Began: "the server refuses its clients", Ended: "the server serves its clients again"}
 	warned := false
 	for {
 		space.Log(m.logger, in.spaceProblem())
@@ -536,7 +560,11 @@ func (in *instance) stop(ctx context.Context) error {
 		in.web.Close()
 	}
 	in.groups.Wait()
+	in.admin.Wait()
+	in.schemas.Wait()
+	in.direct.Wait()
 	in.broker.Wait()
+	in.direct.WaitForBucket()
 	in.node.FlushBackup(ctx)
 	in.node.Stop()
 	in.cluster.Close()

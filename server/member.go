@@ -371,15 +371,15 @@ func (m *Member) instance() *instance {
 
 // Status returns the same status that clients get.
 func (m *Member) Status() api.Status {
-	system := m.instance().broker.System()
-	st, _ := system.Status() // fails only for a caller without permission
+	in := m.instance()
+	st, _ := in.admin.Monitor.Status(new(in.broker.System())) // fails only for a caller without permission
 	return st
 }
 
 // Alive is the liveness check behind /livez. It returns an error if only a restart can help the member.
 func (m *Member) Alive() error {
 	const withReadiness = false
-	liveness := m.instance().broker.Health(withReadiness)[0]
+	liveness := m.instance().admin.Monitor.Health(withReadiness)[0]
 	return liveness.Err
 }
 
@@ -387,7 +387,7 @@ func (m *Member) Alive() error {
 // records.
 func (m *Member) Ready() error {
 	const withReadiness = true
-	for _, check := range m.instance().broker.Health(withReadiness) {
+	for _, check := range m.instance().admin.Monitor.Health(withReadiness) {
 		if check.Err != nil {
 			return check.Err
 		}

@@ -30,7 +30,7 @@ func (m *Member) AwaitDispensable() {
 		if statusIsComplete && (len(self.Voters) == 1 || !slices.Contains(self.Voters, self.Node)) {
 			return
 		}
-		c := m.instance().broker.PollVoters(&own)
+		c := m.instance().admin.Monitor.PollVoters(&own)
 		// With static elections, a follower names its leader even while that node is down.
 		isLeader := func(n api.NodeStatus) bool { return n.Node == self.Leader && n.Connected }
 		if slices.ContainsFunc(self.Nodes, isLeader) {

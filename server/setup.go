@@ -14,6 +14,7 @@ import (
 	"github.com/zue-log/zue/net/scram"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/server/internal/admin"
 	"github.com/zue-log/zue/server/internal/auth"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/errcode"
@@ -130,13 +131,13 @@ func (in *instance) createAdmin(system *broker.Caller) error {
 	if setup.Admin == "" {
 		return nil
 	}
-	if users, err := system.UserTable(api.PermissionDescribe); err != nil || len(users.List()) > 0 {
+	if users, err := in.admin.Users.Table(system, api.PermissionDescribe); err != nil || len(users.List()) > 0 {
 		return err
 	}
 	if !utf8.ValidString(setup.AdminPassword) { // nobody could type it
 		return fmt.Errorf("add user %s: the password is not UTF-8: save its file as UTF-8", setup.Admin)
 	}
-	err := system.ChangeUsers(auth.UserChange{
+	err := in.admin.Users.Change(system, auth.UserChange{
 		Op:          auth.UserAdd,
 		Name:        setup.Admin,
 		Credentials: scram.NewCredentials(setup.AdminPassword),
@@ -148,7 +149,7 @@ func (in *instance) createAdmin(system *broker.Caller) error {
 	if _, failed := system.ReadIndex(noTimeout); failed != nil {
 		return failed
 	}
-	if users, err := system.UserTable(api.PermissionDescribe); err == nil && len(users.List()) > 0 {
+	if users, err := in.admin.Users.Table(system, api.PermissionDescribe); err == nil && len(users.List()) > 0 {
 		return nil // another node was faster
 	}
 	return fmt.Errorf("add user %s: %w", setup.Admin, err)
@@ -157,24 +158,24 @@ func (in *instance) createAdmin(system *broker.Caller) error {
 // createTopics creates those topics of MemberOptions.Setup that do not exist yet, and returns the first error.
 func (in *instance) createTopics(system *broker.Caller) (err error) {
 	o := &in.member.opts
-	var changes []broker.Change
+	var changes []admin.Change
 	for _, t := range o.Setup.Topics {
 		if _, exists := in.node.Catalog().Lookup(t.Name); exists {
 			continue
 		}
-		change := broker.Change{
+		change := admin.Change{
 			Op:         api.CreateTopic,
 			Name:       t.Name,
 			Partitions: uint32(cmp.Or(t.Partitions, o.Server.DefaultPartitions)),
 		}
 		for name, value := range t.Settings {
-			change.Settings = append(change.Settings, broker.SettingChange{Name: name, Value: value})
+			change.Settings = append(change.Settings, admin.SettingChange{Name: name, Value: value})
 		}
 		changes = append(changes, change)
 	}
 	for request := range slices.Chunk(changes, api.MaxTopics) {
 		const dryRun = false
-		_ = system.ChangeTopics(request, dryRun) // errors are stored in each change
+		_ = in.admin.Topics.Change(system, request, dryRun) // errors are stored in each change
 		for _, change := range request {
 			if err == nil && change.Err != nil && !errors.Is(change.Err, errcode.TopicExists) {
 				err = fmt.Errorf("create topic %s: %w", change.Name, change.Err)

@@ -17,6 +17,7 @@ import (
 	"github.com/zue-log/zue/server/internal/cluster"
 	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/limit"
+	"github.com/zue-log/zue/server/internal/outage"
 	"github.com/zue-log/zue/storage/repository"
 	"github.com/zue-log/zue/storage/vfs"
 )
@@ -263,7 +264,7 @@ func (m *Member) keepLog(l core.CompleteLog) error {
 
 // pruneKeptLogs deletes the logs that this standby has kept as soon as it has a better one, until the server stops.
 func (in *instance) pruneKeptLogs() {
-	failing := broker.Episode{Began: "cannot delete a standby's old log", Ended: "the standby's old log is deleted"}
+	failing := outage.Episode{Began: "cannot delete a standby's old log", Ended: "the standby's old log is deleted"}
 	for limit.Sleep(in.broker.Limits.Stopping, pruneInterval) == nil {
 		st := in.cluster.Observation()
 		current := st.Complete

@@ -13,7 +13,7 @@ func init() {
 		in := m.instance()
 		return testhook.Layers{
 			Log: in.log, Keys: m.keys, Cluster: in.cluster, Node: in.node, Users: in.users,
-			Broker: in.broker, Groups: in.groups, Web: in.web, Conns: in.conns,
+			Broker: in.broker, Groups: in.groups, Admin: in.admin, Web: in.web, Conns: in.conns,
 		}, &m.opts
 	}
 	testhook.TuneBroker = func(options any, tune func(*broker.Options)) {

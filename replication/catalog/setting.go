@@ -2,6 +2,7 @@ package catalog
 
 import (
 	"fmt"
+	"maps"
 	"math"
 	"regexp"
 	"slices"
@@ -66,8 +67,6 @@ const Storage Setting = ValueSchemaValidation + 1
 // replicationFactor is a hidden setting, which only [Change.ReplicationFactor] sets. It needs [SafeDefaultsLevel].
 const replicationFactor Setting = Storage + 1
 
-const lastSetting = replicationFactor
-
 // MaxValue is the maximum length of a setting's value, in bytes. Only lists of replicas can reach it.
 const MaxValue = 100
 
@@ -83,97 +82,6 @@ const (
 	Ratio // from 0 to 1
 	List  // with commas between its elements
 )
-
-// settingInfo describes a setting.
-type settingInfo struct {
-	name         string
-	kind         ValueType
-	kafkaDefault string   // Kafka's default
-	min, max     int64    // of an integer
-	words        []string // allowed values or list elements; if nil, a List holds replicas, and a Word may be any word
-}
-
-// forever is math.MaxInt64 as text, which Kafka uses as the default of settings without a limit.
-const forever = "9223372036854775807"
-
-// int32Setting describes a topic setting of Kafka's type INT.
-func int32Setting(name, kafkaDefault string, minimum, maximum int64) settingInfo {
-	return settingInfo{name: name, kind: Int32, kafkaDefault: kafkaDefault, min: minimum, max: maximum}
-}
-
-// int64Setting describes a topic setting of Kafka's type LONG.
-func int64Setting(name, kafkaDefault string, minimum int64) settingInfo {
-	return settingInfo{name: name, kind: Int64, kafkaDefault: kafkaDefault, min: minimum, max: math.MaxInt64}
-}
-
-func booleanSetting(name string) settingInfo {
-	return settingInfo{name: name, kind: Boolean, kafkaDefault: "false"}
-}
-
-// settingInfos has the name, type, Kafka default and allowed values of each topic setting, indexed by its number.
-var settingInfos = [lastSetting + 1]settingInfo{
-	RetentionMillis: int64Setting("retention.ms", "604800000", -1),
-	RetentionBytes:  int64Setting("retention.bytes", "-1", math.MinInt64),
-	CleanupPolicy: {
-		name: "cleanup.policy", kind: List, kafkaDefault: "delete", words: []string{"delete", "compact"},
-	},
-	DeleteRetentionMillis:  int64Setting("delete.retention.ms", "86400000", 0),
-	MinCompactionLagMillis: int64Setting("min.compaction.lag.ms", "0", 0),
-	MaxMessageBytes:        int32Setting("max.message.bytes", "1048588", 0, math.MaxInt32),
-	TimestampType: {
-		name: "message.timestamp.type", kind: Word, kafkaDefault: "CreateTime",
-		words: []string{"CreateTime", logAppendTime},
-	},
-	TimestampBeforeMillis:       int64Setting("message.timestamp.before.max.ms", forever, 0),
-	TimestampAfterMillis:        int64Setting("message.timestamp.after.max.ms", "3600000", 0),
-	MaxDecompressedMessageBytes: int32Setting("max.decompressed.message.bytes", "2147483639", 1, maxRecordBytes),
-	MinInSyncReplicas:           int32Setting("min.insync.replicas", "1", 1, math.MaxInt32),
-	MaxCompactionLagMillis:      int64Setting("max.compaction.lag.ms", forever, 1),
-	SegmentMillis:               int64Setting("segment.ms", "604800000", 1),
-	RemoteStorage:               booleanSetting("remote.storage.enable"),
-	SegmentBytes:                int32Setting("segment.bytes", "1073741824", 1<<20, math.MaxInt32),
-	LocalRetentionMillis:        int64Setting("local.retention.ms", "-2", -2),
-	LocalRetentionBytes:         int64Setting("local.retention.bytes", "-2", -2),
-	RemoteCopyDisable:           booleanSetting("remote.log.copy.disable"),
-	RemoteDeleteOnDisable:       booleanSetting("remote.log.delete.on.disable"),
-	KeySchemaValidation:         booleanSetting("confluent.key.schema.validation"),
-	ValueSchemaValidation:       booleanSetting("confluent.value.schema.validation"),
-	Storage: {
-		name: "storage", kind: Word, kafkaDefault: localStorage, words: []string{localStorage, directStorage},
-	},
-
-	// These settings are accepted for compatibility with Kafka. The catalog only stores them.
-	14: {
-		name: "compression.type", kind: Word, kafkaDefault: "producer",
-		words: []string{"producer", "uncompressed", "gzip", "snappy", "lz4", "zstd"},
-	},
-	15: int32Setting("compression.gzip.level", "-1", 1, 9),
-	16: int32Setting("compression.lz4.level", "9", 1, 17),
-	17: int32Setting("compression.zstd.level", "3", -131072, 22),
-	20: int64Setting("segment.jitter.ms", "0", 0),
-	21: int32Setting("segment.index.bytes", "10485760", 4, math.MaxInt32),
-	22: int32Setting("index.interval.bytes", "4096", 0, math.MaxInt32),
-	23: booleanSetting("preallocate"),
-	24: int64Setting("file.delete.delay.ms", "60000", 0),
-	25: int64Setting("flush.messages", forever, 1),
-	26: int64Setting("flush.ms", forever, 0),
-	27: {name: "min.cleanable.dirty.ratio", kind: Ratio, kafkaDefault: "0.5"},
-	28: booleanSetting("unclean.leader.election.enable"),
-	29: {name: "leader.replication.throttled.replicas", kind: List},
-	30: {name: "follower.replication.throttled.replicas", kind: List},
-	35: int64Setting("remote.copy.lag.ms", "0", -1),
-	36: int64Setting("remote.copy.lag.bytes", "-1", -1),
-	37: booleanSetting("errors.deadletterqueue.group.enable"),
-
-	// These settings are internal, and hidden from clients.
-	importSource: {name: "the source of the import", kind: Word},
-	importEnd:    int64Setting("the end of the import", "0", 0),
-
-	compactedSince:   int64Setting("the entry that turned compaction on", "0", 0),
-	frozenTombstones: int64Setting("the frozen limit for tombstones", "0", 0),
-
-	replicationFactor: int32Setting("the replication factor", "0", 1, math.MaxUint16),
-}
 
 const (
 	logAppendTime  = "LogAppendTime"   // a value of message.timestamp.type
@@ -195,9 +103,7 @@ func FindSetting(name string) (Setting, error) {
 func (s Setting) valid() bool { return s >= 1 && s <= lastSetting }
 
 // public reports whether the setting exists, and is not hidden from clients.
-func (s Setting) public() bool {
-	return s.valid() && (s < importSource || s > frozenTombstones) && s != replicationFactor
-}
+func (s Setting) public() bool { return s.valid() && !settingInfos[s].hidden }
 
 // withNumber returns a change that sets the setting to n.
 func (s Setting) withNumber(n uint64) SettingValue {
@@ -213,7 +119,7 @@ func (s Setting) String() string {
 }
 
 // Type returns the type of the setting, which must exist.
-func (s Setting) Type() ValueType { return settingInfos[s].kind }
+func (s Setting) Type() ValueType { return settingInfos[s].values.kind }
 
 // KafkaDefault returns Kafka's default for the setting, which must exist. [Policy.Default] returns Zue's.
 func (s Setting) KafkaDefault() string { return settingInfos[s].kafkaDefault }
@@ -224,15 +130,41 @@ func (s Setting) Allowed() string { return settingInfos[s].allowed() }
 // InPolicy reports whether the setting is parsed into a [Policy], which decides what records a topic accepts and how
 // long it keeps them. The catalog only stores the other settings.
 func (s Setting) InPolicy() bool {
-	switch s {
-	case RetentionMillis, RetentionBytes, SegmentBytes, SegmentMillis,
-		CleanupPolicy, DeleteRetentionMillis, MinCompactionLagMillis, MaxCompactionLagMillis,
-		MaxMessageBytes, MaxDecompressedMessageBytes, TimestampType, TimestampBeforeMillis, TimestampAfterMillis,
-		RemoteStorage, LocalRetentionMillis, LocalRetentionBytes, RemoteCopyDisable, RemoteDeleteOnDisable,
-		KeySchemaValidation, ValueSchemaValidation, Storage:
-		return true
+	if !s.public() {
+		return false
 	}
-	return false
+	info := &settingInfos[s]
+	return info.number != nil || info.apply != nil || info.inTiering
+}
+
+// BrokerName returns the setting of Kafka's brokers that provides the default of the setting, which must exist, or "".
+func (s Setting) BrokerName() string { return settingInfos[s].brokerName }
+
+// Meaning explains the setting, which must exist. It is empty if Zue only stores the setting, and there is nothing more
+// to say about that.
+func (s Setting) Meaning() string { return settingInfos[s].meaning }
+
+// MeaningOf explains a value of the setting that does not stand for a duration or a size, and returns "" for the
+// others.
+func (s Setting) MeaningOf(value string) string { return settingInfos[s].special[value] }
+
+// Doc returns the meaning, followed by the special values, as in "Records are removed ... -1: no limit."
+func (s Setting) Doc() string {
+	text := s.Meaning()
+	for _, value := range slices.Sorted(maps.Keys(settingInfos[s].special)) {
+		text += " " + value + ": " + s.MeaningOf(value) + "."
+	}
+	return text
+}
+
+// ExtraSettings returns the settings that clients can use, although Apache Kafka does not have them.
+func ExtraSettings() (extra []Setting) {
+	for s := Setting(NumSettings + 1); s <= lastSetting; s++ {
+		if s.public() {
+			extra = append(extra, s)
+		}
+	}
+	return extra
 }
 
 // settingError is an error about a setting. It wraps [ErrSetting].
@@ -259,12 +191,12 @@ func trim(text string) string { return strings.TrimFunc(text, func(r rune) bool 
 
 // parse returns the normal form of a trimmed value, and whether the value is valid.
 func (info *settingInfo) parse(value string) (normal string, ok bool) {
-	switch info.kind {
+	switch info.values.kind {
 	case Boolean:
 		normal = strings.ToLower(value)
 		return normal, normal == "true" || normal == "false"
 	case Word:
-		return value, slices.Contains(info.words, value) || info.words == nil && anyWord.MatchString(value)
+		return value, slices.Contains(info.values.words, value) || info.values.words == nil && anyWord.MatchString(value)
 	case Ratio:
 		return parseRatio(value)
 	case List:
@@ -273,7 +205,7 @@ func (info *settingInfo) parse(value string) (normal string, ok bool) {
 	n, err := strconv.ParseInt(value, 10, 64)
 	normal = strconv.FormatInt(n, 10)
 	// The default is always allowed, because gzip's default level is outside its range.
-	return normal, err == nil && (info.min <= n && n <= info.max || normal == info.kafkaDefault)
+	return normal, err == nil && (info.values.min <= n && n <= info.values.max || normal == info.kafkaDefault)
 }
 
 // parseRatio parses a number from 0 to 1, and returns it formatted as Java would print it.
@@ -306,7 +238,7 @@ var (
 // words, as in "compact,delete", or replicas, as in "0:1,0:2". A value that is too long passes, so that the caller can
 // reject it with a more specific error.
 func (info *settingInfo) parseList(value string) (normal string, ok bool) {
-	holdsReplicas := info.words == nil
+	holdsReplicas := info.values.words == nil
 	var list []string
 	for element := range strings.SplitSeq(value, ",") {
 		element = trim(element)
@@ -315,7 +247,7 @@ func (info *settingInfo) parseList(value string) (normal string, ok bool) {
 			return value, true
 		case holdsReplicas:
 			list = append(list, element)
-		case value != "" && !slices.Contains(info.words, element):
+		case value != "" && !slices.Contains(info.values.words, element):
 			return "", false
 		case !slices.Contains(list, element):
 			list = append(list, element)
@@ -331,24 +263,24 @@ func (info *settingInfo) parseList(value string) (normal string, ok bool) {
 // allowed describes the values of the setting.
 func (info *settingInfo) allowed() string {
 	switch {
-	case info.kind == Boolean:
+	case info.values.kind == Boolean:
 		return "true or false"
-	case info.kind == Word && info.words == nil:
+	case info.values.kind == Word && info.values.words == nil:
 		return "printable ASCII without spaces"
-	case info.kind == Word:
-		return "one of " + strings.Join(info.words, ", ")
-	case info.kind == Ratio:
+	case info.values.kind == Word:
+		return "one of " + strings.Join(info.values.words, ", ")
+	case info.values.kind == Ratio:
 		return "a number from 0 to 1"
-	case info.kind == List && info.words == nil:
+	case info.values.kind == List && info.values.words == nil:
 		return "*, or a list such as 0:1,0:2 of partitions and nodes"
-	case info.kind == List:
+	case info.values.kind == List:
 		return "delete, compact or compact,delete"
 	case strings.HasPrefix(info.name, "retention."):
 		return "a number of at least 0, or -1 for no limit"
-	case info.max < math.MaxInt64:
-		return fmt.Sprintf("a number from %d to %d", info.min, info.max)
+	case info.values.max < math.MaxInt64:
+		return fmt.Sprintf("a number from %d to %d", info.values.min, info.values.max)
 	}
-	return fmt.Sprintf("a number of at least %d", info.min)
+	return fmt.Sprintf("a number of at least %d", info.values.min)
 }
 
 // SettingOp says what a change does with the value of a setting.
@@ -400,4 +332,15 @@ func (v SettingValue) edit(oldList string) (SettingValue, error) {
 		}
 	}
 	return SettingValue{Setting: v.Setting, Value: strings.Join(list, ",")}.Normalize()
+}
+
+// UnitOf returns "milliseconds", "bytes" or "" for a setting of topics or groups. Kafka's names end with their unit.
+func UnitOf(setting string) string {
+	switch {
+	case strings.HasSuffix(setting, ".ms"):
+		return "milliseconds"
+	case strings.HasSuffix(setting, ".bytes"):
+		return "bytes"
+	}
+	return ""
 }

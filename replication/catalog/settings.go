@@ -9,7 +9,6 @@ import (
 	"strings"
 
 	"github.com/zue-log/zue/replication/internal/field"
-	"github.com/zue-log/zue/storage"
 )
 
 // settings is an encoded list of topic configs. It holds either a topic's overrides, or a change that sets some configs
@@ -230,59 +229,58 @@ type Policy struct {
 }
 
 // DefaultPolicy keeps all records forever.
-var DefaultPolicy = Policy{
-	RetentionMillis:             -1,
-	RetentionBytes:              -1,
-	Delete:                      true,
-	DeleteRetentionMillis:       86_400_000,
-	MaxCompactionLagMillis:      86_400_000,
-	SegmentMillis:               86_400_000,
-	MaxMessageBytes:             storage.MaxEntryBytes,
-	MaxDecompressedMessageBytes: maxRecordBytes,
-	TimestampBeforeMillis:       math.MaxInt64,
-	TimestampAfterMillis:        3_600_000,
+var DefaultPolicy = func() (p Policy) {
+	for s := range lastSetting + 1 {
+		if info := &settingInfos[s]; s.public() {
+			p.set(s, cmp.Or(info.zueDefault, info.kafkaDefault))
+		}
+	}
+	return p
+}()
+
+// set stores a valid value of a setting. It does nothing for the settings of [Tiering], and those without an effect.
+func (p *Policy) set(s Setting, value string) {
+	switch info := &settingInfos[s]; {
+	case info.number != nil:
+		n, _ := strconv.ParseInt(value, 10, 64)
+		*info.number(p) = max(n, -1) // each negative retention.bytes means no limit
+	case info.apply != nil:
+		info.apply(p, value)
+	}
 }
 
-// number returns the field for a setting whose values are numbers, or nil.
-func (p *Policy) number(s Setting) *int64 {
-	switch s {
-	case RetentionMillis:
-		return &p.RetentionMillis
-	case RetentionBytes:
-		return &p.RetentionBytes
-	case DeleteRetentionMillis:
-		return &p.DeleteRetentionMillis
-	case MinCompactionLagMillis:
-		return &p.MinCompactionLagMillis
-	case MaxCompactionLagMillis:
-		return &p.MaxCompactionLagMillis
-	case SegmentMillis:
-		return &p.SegmentMillis
-	case MaxMessageBytes:
-		return &p.MaxMessageBytes
-	case MaxDecompressedMessageBytes:
-		return &p.MaxDecompressedMessageBytes
-	case TimestampBeforeMillis:
-		return &p.TimestampBeforeMillis
-	case TimestampAfterMillis:
-		return &p.TimestampAfterMillis
+func (p *Policy) setCleanup(value string) {
+	p.Delete, p.Compact = strings.Contains(value, "delete"), strings.Contains(value, "compact")
+}
+
+// cleanup returns the value of cleanup.policy.
+func (p *Policy) cleanup() string {
+	switch {
+	case p.Compact && p.Delete:
+		return "compact,delete"
+	case p.Compact:
+		return "compact"
+	case p.Delete:
+		return "delete"
 	}
-	return nil
+	return ""
+}
+
+// timestampType returns the value of message.timestamp.type.
+func (p *Policy) timestampType() string {
+	if p.LogAppendTime {
+		return logAppendTime
+	}
+	return "CreateTime"
 }
 
 // Default returns the default value of a setting as text, given that p is the default policy. The setting must exist.
 func (p Policy) Default(s Setting) string {
-	switch number := p.number(s); {
-	case number != nil:
-		return strconv.FormatInt(*number, 10)
-	case s == CleanupPolicy && p.Compact && p.Delete:
-		return "compact,delete"
-	case s == CleanupPolicy && p.Compact:
-		return "compact"
-	case s == CleanupPolicy && !p.Delete:
-		return ""
-	case s == TimestampType && p.LogAppendTime:
-		return logAppendTime
+	switch info := &settingInfos[s]; {
+	case info.number != nil:
+		return strconv.FormatInt(*info.number(&p), 10)
+	case info.format != nil:
+		return info.format(&p)
 	}
 	return s.KafkaDefault()
 }
@@ -292,29 +290,7 @@ func (s settings) policy(defaults Policy) Policy {
 	p := defaults
 	p.Tiering = s.tiering()
 	for v := range s.all() {
-		switch number := p.number(v.Setting); {
-		case number != nil:
-			n, _ := strconv.ParseInt(v.Value, 10, 64) // stored values are always valid
-			*number = max(n, -1)                      // each negative retention.bytes means no limit
-		case v.Setting == CleanupPolicy:
-			p.Delete, p.Compact = strings.Contains(v.Value, "delete"), strings.Contains(v.Value, "compact")
-		case v.Setting == TimestampType:
-			p.LogAppendTime = v.Value == logAppendTime
-		case v.Setting == KeySchemaValidation:
-			p.ValidateKeys = v.Value == "true"
-		case v.Setting == ValueSchemaValidation:
-			p.ValidateValues = v.Value == "true"
-		case v.Setting == Storage:
-			p.Direct = v.Value == directStorage
-		case v.Setting == replicationFactor:
-			n, _ := strconv.ParseUint(v.Value, 10, 16)
-			p.ReplicationFactor = uint16(n)
-		case v.Setting == importSource:
-			p.Importing = true
-		case v.Setting == importEnd: // comes after importSource, and marks the import from Kafka as finished
-			p.Importing = false
-			p.ImportEnd, _ = strconv.ParseUint(v.Value, 10, 64)
-		}
+		p.set(v.Setting, v.Value)
 	}
 	if !p.Delete {
 		p.RetentionMillis, p.RetentionBytes = -1, -1

@@ -92,7 +92,7 @@ func (r txnRequest) sendBatch(n *node, caller *broker.Caller, body []byte) (uint
 	batches := []broker.Batch{{To: r.Partitions[0], Body: slices.Clone(body), Checksum: batch.Checksum(body)}}
 	done := make(chan error, 1)
 	n.coordinator.Append(caller, broker.Transaction{ID: r.header().ID, V2: r.V2}, &broker.Append{
-		Batches: batches, Independent: true, Last: true, Done: func() { done <- batches[0].Err },
+		Kind: broker.Produce, Batches: batches, Last: true, Done: func() { done <- batches[0].Err },
 	})
 	err := n.await(done)
 	if errors.Is(err, catalog.ErrNoTransaction) {

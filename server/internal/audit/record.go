@@ -1,5 +1,6 @@
-// Package audit defines the records and the topics of the audit log, and aggregates authentications and refusals. The
-// broker appends the records. docs/internals/audit-log.md has the design.
+// Package audit defines the records and the topics of the audit log, aggregates authentications and refusals, and
+// decides when records are committed. The broker checks permissions, and appends the records.
+// docs/internals/audit-log.md has the design.
 package audit
 
 import (

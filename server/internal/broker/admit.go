@@ -10,8 +10,10 @@ import (
 	"time"
 
 	"github.com/zue-log/zue/net/api"
+	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/server/internal/errcode"
+	"github.com/zue-log/zue/server/internal/quota"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 )
@@ -24,43 +26,64 @@ const (
 	listedMemory = 300
 )
 
-// batchChecks is the state that validation carries from one batch of an append to the next.
-type batchChecks struct {
-	// seen holds the partitions of the earlier batches, to detect a second batch for the same partition.
-	seen map[uint32]bool
+// Admission validates the batches of one append.
+type Admission struct {
+	caller  *Caller
+	request *Append
+	kind    AppendKind
 	// listed is the number of invalid records that the errors of the earlier batches list.
 	listed int
 }
 
+// NewAdmission returns the admission for batches that are validated here, but appended elsewhere. If transactional is
+// set, they may belong to a transaction.
+func (b *Broker) NewAdmission(c *Caller, a *Append, transactional bool) Admission {
+	admission := Admission{caller: c, request: a, kind: a.Kind}
+	if transactional {
+		admission.kind = a.Kind.transactional()
+	}
+	return admission
+}
+
 // admit validates one batch of a produce request, and sets b.Err if the batch is invalid. In an atomic request, an
-// invalid batch also fails the whole request, through a.Err. If a.Independent is set, the other batches continue.
-func (c *Caller) admit(a *Append, b *Batch, earlier *batchChecks) {
+// invalid batch also fails the whole request. Otherwise, the other batches continue.
+func (ad *Admission) admit(b *Batch, earlier PartitionSet) {
 	if b.Err == nil {
-		// The errors of a request may list only maxListedRecords invalid records in total.
-		b.Err = c.checkBatch(a, b, maxListedRecords-earlier.listed)
+		b.Err = ad.Check(b)
 	}
-	if b.Err != nil && a.Imported {
-		b.Err = c.describeImported(b)
+	if b.Err != nil && ad.kind == Import {
+		b.Err = ad.describeImported(b)
 	}
-	if b.Err == nil && a.Independent && a.stubs == nil { // stubs can come from several requests
-		if earlier.seen[b.To.number] {
-			b.Err = errTwoBatches
-		}
-		earlier.seen[b.To.number] = true
+	if b.Err == nil && ad.kind.independent() && ad.kind != stubs { // stubs can come from several requests
+		b.Err = earlier.Add(b)
 	}
 	if b.Err == nil {
-		b.Err = c.broker.holdBatchStorage(a, b)
+		b.Err = ad.caller.broker.holdBatchStorage(ad.request, b)
 	}
 	if b.Err != nil {
-		c.refuseBatch(a, b, earlier)
+		ad.Refuse(b)
 	}
 }
 
-// refuseBatch reports a batch that has failed validation with b.Err. It fails the whole produce request if the request
+// PartitionSet holds the partitions for which a request has valid batches. It is no part of [Admission], because it
+// would then be allocated on the heap.
+type PartitionSet map[uint32]bool
+
+// Add adds the partition of a valid batch, or returns an error if the request has another batch for it.
+func (s PartitionSet) Add(b *Batch) error {
+	if s[b.To.number] {
+		return errTwoBatches
+	}
+	s[b.To.number] = true
+	return nil
+}
+
+// Refuse reports a batch that has failed validation with b.Err. It fails the whole produce request if the request
 // is atomic, and otherwise drops only this batch.
-func (c *Caller) refuseBatch(a *Append, b *Batch, earlier *batchChecks) {
+func (ad *Admission) Refuse(b *Batch) {
+	c, a := ad.caller, ad.request
 	c.broker.noteRefusal(c.Meter.Owner(), &b.To, b.Err)
-	if !a.Independent {
+	if !ad.kind.independent() {
 		a.Err = b.Err
 		return
 	}
@@ -68,39 +91,40 @@ func (c *Caller) refuseBatch(a *Append, b *Batch, earlier *batchChecks) {
 	b.Body = nil
 	a.ResponseBytes += AppendOverhead + errcode.MaxMessage
 	if invalid, ok := errors.AsType[*batch.RecordsError](b.Err); ok {
-		earlier.listed += len(invalid.Records)
+		ad.listed += len(invalid.Records)
 		a.ResponseBytes += len(invalid.Records) * listedMemory
 	}
 }
 
 var errTwoBatches = errcode.New(errcode.InvalidRequest, "the request has two batches for this partition")
 
-// checkBatch checks that the caller may write a batch, and validates it against the settings of its topic. The error
-// lists at most maxInvalid invalid records. checkBatch also fills in the fields of b that the response needs.
-func (c *Caller) checkBatch(a *Append, b *Batch, maxInvalid int) error {
-	if a.Imported && !c.Administrator() {
+// Check checks that the caller may write a batch, and validates it against the settings of its topic. It also fills in
+// the fields of b that the response needs.
+func (ad *Admission) Check(b *Batch) error {
+	c := ad.caller
+	if ad.kind == Import && !c.Administrator() {
 		return c.CheckAdministrator()
 	}
 	number, err := c.ResolveOnLeader(api.PermissionWrite, &b.To)
 	if err != nil {
 		return err
 	}
-	policy, start := c.broker.policy(number)
+	policy, start := c.broker.Policy(number)
 	b.Start = start
 	switch {
 	case b.Malformed != nil:
 		return b.Malformed
-	case a.Imported && b.EndOffset+b.Gap > catalog.MaxImportOffset:
+	case ad.kind == Import && b.EndOffset+b.Gap > catalog.MaxImportOffset:
 		return errImportOffset
-	case a.Imported:
+	case ad.kind == Import:
 		// A batch that is imported from Kafka may predate the topic's settings, so it gets more lenient ones.
 		policy = importPolicy
 	case policy.Importing:
 		return errImporting
-	case a.stubs != nil:
+	case ad.kind == stubs:
 		return nil
 	}
-	if err := c.checkBatchBody(a, b, &policy, maxInvalid); err != nil {
+	if err := ad.checkBody(b, &policy); err != nil {
 		return err
 	}
 	if schemas := c.newSchemaValidator(number, &policy); schemas != nil {
@@ -110,9 +134,10 @@ func (c *Caller) checkBatch(a *Append, b *Batch, maxInvalid int) error {
 	return err
 }
 
-// checkBatchBody validates the size, the checksum and the records of a produced batch against its topic's settings, and
-// stores the batch's greatest timestamp in b. The error lists at most maxInvalid invalid records.
-func (c *Caller) checkBatchBody(a *Append, b *Batch, policy *catalog.Policy, maxInvalid int) (err error) {
+// checkBody validates the size, the checksum and the records of a produced batch against its topic's settings, and
+// stores the batch's greatest timestamp in b.
+func (ad *Admission) checkBody(b *Batch, policy *catalog.Policy) (err error) {
+	c := ad.caller
 	if err := checkMessageSize(len(b.Body), min(policy.MaxMessageBytes, LargestBatch)); err != nil {
 		return err
 	}
@@ -124,10 +149,10 @@ func (c *Caller) checkBatchBody(a *Append, b *Batch, policy *catalog.Policy, max
 		return err
 	}
 	rules := rulesOf(policy, c.broker.Scheduler.Now().UnixMilli())
-	rules.Lenient = a.Lenient || a.Imported
-	rules.Imported = a.Imported
-	rules.Transactional = a.transactional
-	rules.MaxListed = maxInvalid
+	rules.Lenient = ad.kind.lenient()
+	rules.Imported = ad.kind == Import
+	rules.Transactional = ad.kind == inTransaction
+	rules.MaxListed = maxListedRecords - ad.listed // the limit applies to the whole request
 	// Admit validates the records. It may rewrite the batch's header, and then updates the checksum.
 	f := batch.Framed{Body: b.Body, Checksum: b.Checksum}
 	if b.MaxTimestamp, err = f.Admit(rules); err != nil {
@@ -138,12 +163,12 @@ func (c *Caller) checkBatchBody(a *Append, b *Batch, policy *catalog.Policy, max
 	return nil
 }
 
-// policy returns the effective topic settings and the log start offset of a partition, or the default settings if the
+// Policy returns the effective topic settings and the log start offset of a partition, or the default settings if the
 // partition does not exist.
-func (b *Broker) policy(partition uint32) (p catalog.Policy, start uint64) {
-	p, start, exists := b.catalog.Policy(partition)
+func (b *Broker) Policy(partition uint32) (p catalog.Policy, start uint64) {
+	p, start, exists := b.Catalog.Policy(partition)
 	if !exists {
-		return b.catalog.Defaults(), 0 // the core refuses the append
+		return b.Catalog.Defaults(), 0 // the core refuses the append
 	}
 	return p, start
 }
@@ -201,9 +226,10 @@ var errNoKey = errcode.New(errcode.NoKey, "append record: %w", batch.ErrNoKey)
 type refusals struct {
 	count    atomic.Uint64
 	loggedAt atomic.Int64 // Unix time in seconds
-	// bucketLoggedAt is the same for the failures of the bucket.
-	bucketLoggedAt atomic.Int64
 }
+
+// RefusedBatches returns how many batches were refused because of their contents or a quota.
+func (b *Broker) RefusedBatches() uint64 { return b.refusals.count.Load() }
 
 // contentErrorKinds lists the kinds of append errors that are caused by what the producer sent, not by the server.
 var contentErrorKinds = []errcode.Kind{
@@ -220,7 +246,7 @@ func (b *Broker) noteRefusal(client string, to *PartitionRef, err error) {
 		return
 	}
 	if !slices.Contains(contentErrorKinds, f.Kind) {
-		b.noteFailure(f)
+		b.Outages.NoteFailure(f)
 		return
 	}
 	count := b.refusals.count.Add(1)
@@ -233,4 +259,51 @@ func (b *Broker) noteRefusal(client string, to *PartitionRef, err error) {
 		where = slog.Any("partition_number", to.number)
 	}
 	b.Logger.Warn("refused a batch", "client", client, where, "err", err, "refused_since_start", count)
+}
+
+// holdStorage counts n more bytes for each prefix of a partition's topic, or fails if one has reached its quota. The
+// caller must release holds in either case.
+func (b *Broker) holdStorage(holds *quota.Holds, p *PartitionRef, n int) error {
+	if len(b.Users.Quotas().Prefixes()) == 0 {
+		return nil // spare the lookup of the name
+	}
+	return b.Error(b.Storage.Hold(holds, b.TopicName(p), p.number, n))
+}
+
+// ReleaseStorage must be called once the batches that have passed [Caller.CheckBatch] are appended or abandoned.
+func (c *Caller) ReleaseStorage() { c.holds.Release() }
+
+// holdBatchStorage is holdStorage for a valid batch. It lets an idempotent batch through even beyond the quota, in such
+// a way that the batch succeeds only if it is a retry of a stored one.
+func (b *Broker) holdBatchStorage(a *Append, in *Batch) error {
+	err := b.holdStorage(&a.holds, &in.To, len(in.Body))
+	if err == nil {
+		return nil
+	}
+	h, _ := batch.ParseHeader(in.Body) // it was validated
+	overQuota := errors.Is(err, errcode.QuotaExceeded) || errors.Is(err, errcode.Overloaded)
+	if h.ProducerID < 0 || a.Kind == Import || !overQuota {
+		return err
+	}
+	in.overQuota = err
+	in.Conditional, in.EndOffset = true, quota.ImpossibleOffset
+	return nil
+}
+
+// explainRefusal replaces the errors that holdBatchStorage has provoked with the real reason.
+func (b *Batch) explainRefusal(err error) error {
+	if b.overQuota != nil && (errors.Is(err, errcode.NotAtEnd) || errors.Is(err, errcode.SequenceGap)) {
+		return b.overQuota
+	}
+	return err
+}
+
+// LargestBatch is the length of the longest batch that a client can append, as max.message.bytes counts it.
+const LargestBatch = wire.MaxBatchBody + batch.FrameSize
+
+// BuiltinPolicy returns the topic settings that apply if neither the topic nor a server option overrides them.
+func BuiltinPolicy() catalog.Policy {
+	p := catalog.DefaultPolicy
+	p.MaxMessageBytes = LargestBatch
+	return p
 }

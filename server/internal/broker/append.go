@@ -12,6 +12,7 @@ import (
 	"github.com/zue-log/zue/replication/gather"
 	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/limit"
+	"github.com/zue-log/zue/server/internal/quota"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 )
@@ -35,14 +36,9 @@ const (
 
 // Append is a produce request together with its result. The broker owns the struct until it calls Done.
 type Append struct {
-	// Batches are appended atomically, unless Independent lets each succeed or fail on its own, as in Kafka. Batches is
-	// unused if the request consists of single records, which a [RecordBuffer] holds instead.
-	Batches     []Batch
-	Independent bool
-	// Lenient accepts and corrects the headers that Kafka accepts: see [batch.Rules].
-	Lenient bool
-	// Imported batches keep the offsets that they have in another system, and need an administrator: see [core.Append].
-	Imported bool
+	// Kind and Batches are unused if the request consists of single records, which a [RecordBuffer] holds instead.
+	Kind    AppendKind
+	Batches []Batch
 	// ResponseBytes is the memory that the caller keeps until Done, besides AppendOverhead for each batch.
 	ResponseBytes int
 	// The node may briefly delay single records and small independent batches, so that several share one log entry.
@@ -61,10 +57,8 @@ type Append struct {
 	Term   uint64
 	Copies int
 
-	transactional bool        // transactional batches are allowed: see AppendTransactional
-	charged       bool        // [Caller.ChargeAppend] has charged the batches already
-	stubs         *stubOrigin // set if the batches are stubs; the node that uploaded them has validated them
-	holds         storageHolds
+	origin *stubOrigin // set if the batches are stubs
+	holds  quota.Holds
 	// pending counts the log entries in flight, plus one until all have been submitted. Done is called at zero.
 	pending atomic.Int32
 }
@@ -106,10 +100,26 @@ type Batch struct {
 // Append starts appending batches, and calls a.Done when the result is known. It requires the write permission on their
 // topics. It returns once the order of the batches among other appends is fixed, and blocks only while too many bytes
 // are in flight for all clients together, or while the caller is over its byte rate.
-func (c *Caller) Append(a *Append) {
+func (c *Caller) Append(a *Append) { c.appendAs(a, a.Kind) }
+
+// appendAs is [Caller.Append] with the rules of a kind. It leaves a.Kind as it is, because a protocol could otherwise
+// copy a private kind from there.
+func (c *Caller) appendAs(a *Append, kind AppendKind) {
+	if kind != stubs && c.isUser() {
+		if err := c.PayForAppend(BodyBytes(a.Batches)); err != nil {
+			for i := range a.Batches {
+				a.Batches[i].Err = err
+			}
+		}
+	}
+	c.appendPaid(a, kind)
+}
+
+// appendPaid is like appendAs, for batches that the caller's byte rate was charged with already.
+func (c *Caller) appendPaid(a *Append, kind AppendKind) {
 	// The extra count keeps Done from being called before all log entries of the request are submitted.
 	a.pending.Store(1)
-	c.submitAll(a)
+	c.submitAll(a, kind)
 	a.finish()
 }
 
@@ -117,26 +127,18 @@ func (c *Caller) Append(a *Append) {
 // has checked that their producer belongs to a transactional id of the caller. The node refuses them unless their
 // transaction is open.
 func (b *Broker) AppendTransactional(c *Caller, a *Append) {
-	a.transactional = true
-	c.Append(a)
+	c.appendAs(a, a.Kind.transactional())
 }
 
 // submitAll validates the batches of a produce request, and passes the valid ones to the replication layer, in one or
 // more log entries.
-func (c *Caller) submitAll(a *Append) {
-	if c.isUser() && !a.charged {
-		if err := c.payForAppend(bodyBytes(a.Batches)); err != nil {
-			for i := range a.Batches {
-				a.Batches[i].Err = err
-			}
-		}
-	}
-	checks := batchChecks{seen: map[uint32]bool{}}
+func (c *Caller) submitAll(a *Append, kind AppendKind) {
+	admission, earlier := Admission{caller: c, request: a, kind: kind}, PartitionSet{}
 	// The next entry begins with a.Batches[from], and has size bytes so far.
 	from, size := 0, 0
 	for i := range a.Batches {
 		b := &a.Batches[i]
-		c.admit(a, b, &checks)
+		admission.admit(b, earlier)
 		// Release the memory that validation has reserved for decompressing the batch.
 		c.Meter.FreeBatch()
 		if a.Err != nil {
@@ -146,7 +148,7 @@ func (c *Caller) submitAll(a *Append) {
 			continue
 		}
 		// Split a large request, so that the disk can write one entry while the batches of the next are validated.
-		if a.Independent && size > 0 && size+len(b.Body) > maxStreamedEntry {
+		if a.Kind.independent() && size > 0 && size+len(b.Body) > maxStreamedEntry {
 			c.submit(a, a.Batches[from:i], size)
 			from, size = i, 0
 		}
@@ -161,13 +163,13 @@ func (c *Caller) submitAll(a *Append) {
 // the entry is in flight.
 func (c *Caller) submit(a *Append, batches []Batch, size int) {
 	e := c.newEntry(a, size, nil)
-	sender, expired := c.sender(), false
-	if a.stubs != nil {
-		sender, expired = a.stubs.user, c.broker.Scheduler.Now().After(a.stubs.deadline)
+	sender, expired := c.Sender(), false
+	if a.Kind == stubs {
+		sender, expired = a.origin.user, c.broker.Scheduler.Now().After(a.origin.deadline)
 	}
 	e.fill(batches, sender)
 	if expired {
-		e.append.Err = errLeaderSlow
+		e.append.Err = ErrLeaderSlow
 		e.batchesDone(&e.append)
 		return
 	}
@@ -198,7 +200,8 @@ func (e *entry) fill(batches []Batch, sender catalog.UserHash) {
 		}
 	}
 	e.batches = batches
-	e.append = core.Append{Data: data, Batches: rows, Independent: e.request.Independent, Imported: e.request.Imported}
+	kind := e.request.Kind
+	e.append = core.Append{Data: data, Batches: rows, Independent: kind.independent(), Imported: kind == Import}
 }
 
 // predictNextAppend predicts when the client will send its next append. The node uses this hint to decide how long to
@@ -215,9 +218,9 @@ func (a *Append) predictNextAppend() gather.Next {
 	return gather.NextAtOnce
 }
 
-// sender identifies the caller's user, so that a producer id can be used only by the user who obtained it. All admin
+// Sender identifies the caller's user, so that a producer id can be used only by the user who obtained it. All admin
 // keys and anonymous clients count as one user.
-func (c *Caller) sender() catalog.UserHash {
+func (c *Caller) Sender() catalog.UserHash {
 	if c.id == nil {
 		return catalog.HashUser("")
 	}
@@ -227,7 +230,7 @@ func (c *Caller) sender() catalog.UserHash {
 // finish marks one pending part of the append as complete, and calls Done after the last one.
 func (a *Append) finish() {
 	if a.pending.Add(-1) == 0 {
-		a.holds.release()
+		a.holds.Release()
 		a.Done()
 	}
 }
@@ -277,7 +280,7 @@ func (c *Caller) newEntry(a *Append, size int, r *RecordBuffer) *entry {
 // the produce request from which the entry's batches came.
 func (e *entry) batchesDone(done *core.Append) {
 	err := e.broker.clientError(done.Err, done.Leader)
-	if request := e.request; !request.Independent {
+	if request := e.request; !request.Kind.independent() {
 		// An atomic request has one overall result.
 		for i := range e.batches {
 			err = e.batches[i].explainRefusal(err)
@@ -322,7 +325,7 @@ func (e *entry) recordsDone(firstOffset uint64, leader core.NodeID, err error) {
 	e.request.First = firstOffset
 	e.request.Err = e.broker.clientError(err, leader)
 	if err != nil {
-		e.broker.noteFailure(errcode.Of(e.request.Err))
+		e.broker.Outages.NoteFailure(errcode.Of(e.request.Err))
 	}
 	e.finish()
 }
@@ -377,7 +380,7 @@ func (c *Caller) AddRecord(r *RecordBuffer, partition uint32, key, value []byte,
 	if len(r.records) == 0 {
 		// All records in r go to one partition, so check the permission and read the settings only for the first.
 		_, err := c.ResolveOnLeader(api.PermissionWrite, &PartitionRef{number: partition})
-		policy, _ := c.broker.policy(partition)
+		policy, _ := c.broker.Policy(partition)
 		if err == nil && policy.Importing {
 			err = errImporting
 		}
@@ -431,7 +434,7 @@ func (r *RecordBuffer) releaseBuffer(replacement []batch.Record) {
 // AppendBuffered is like [Caller.Append], but appends the single records that r has collected. It leaves r empty.
 func (c *Caller) AppendBuffered(r *RecordBuffer, a *Append) {
 	size := r.bytes + len(r.records)*RecordFraming
-	err := c.payForAppend(size)
+	err := c.PayForAppend(size)
 	if err == nil {
 		err = c.broker.holdStorage(&a.holds, &PartitionRef{number: r.partition}, size+maxRecordOverhead)
 	}
@@ -464,7 +467,7 @@ func (c *Caller) createProducerID(transactionalID string) (int64, error) {
 		return 0, err
 	}
 	// Sync the entry under any sync policy. If a crash lost it, another producer could get the same id.
-	return b.catalog.Producers().ID(a.Index), b.syncNow()
+	return b.Catalog.Producers().ID(a.Index), b.syncNow()
 }
 
 // checkProducer checks that the caller may use a transactional id or, if the id is empty, may append to some topic.
@@ -481,6 +484,23 @@ func (c *Caller) NewProducerID(transactionalID string) (int64, error) {
 	if err := c.checkProducer(transactionalID); err != nil {
 		return 0, err
 	}
-	id, _, err := callOnce(c, newProducerID, transactionalID)
-	return c.sender().Bind(id), err
+	id, _, err := CallOnce(c, newProducerID, transactionalID)
+	return c.Sender().Bind(id), err
+}
+
+// Transaction says to which transaction the batches of a Produce request belong.
+type Transaction struct {
+	ID string `json:"id"`
+	V2 bool   `json:"v2,omitempty"` // the batches add their partitions to the transaction (KIP-890)
+}
+
+// retriedKinds lists the errors after which producers send a batch again.
+var retriedKinds = []errcode.Kind{
+	errcode.IO, errcode.QuorumFailed, errcode.Timeout, errcode.NotLeader, errcode.NotEnoughReplicas,
+	errcode.Overloaded, errcode.DiskFull, errcode.BucketUnavailable,
+}
+
+// IsRetried reports whether a batch has failed with an error after which its producer sends it again.
+func (b *Batch) IsRetried() bool {
+	return b.Err != nil && slices.Contains(retriedKinds, errcode.Of(b.Err).Kind)
 }

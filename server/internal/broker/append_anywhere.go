@@ -26,17 +26,17 @@ func (c *Caller) AppendAndWait(batches []Batch) error {
 	var outcome appendOutcome
 	err := c.AwaitLeader(func() (err error) {
 		if c.Leads() {
-			if err := c.ChargeAppend(bodyBytes(batches)); err != nil {
+			if err := c.Rates().ChargeAppend(BodyBytes(batches)); err != nil {
 				return err
 			}
 			outcome, err = c.appendLocally(batches)
 		} else {
-			outcome, _, err = callOnce(c, forwardAppend, batches)
+			outcome, _, err = CallOnce(c, forwardAppend, batches)
 		}
 		return err
 	})
 	if errors.Is(err, errcode.NotLeader) {
-		c.broker.noteFailure(errcode.Of(err))
+		c.broker.Outages.NoteFailure(errcode.Of(err))
 	}
 	if err != nil {
 		return err
@@ -63,7 +63,7 @@ func (c *Caller) PrepareAppend() error {
 	}
 	err := c.AwaitCurrent()
 	if errors.Is(err, errcode.NotLeader) {
-		c.broker.noteFailure(errcode.Of(err))
+		c.broker.Outages.NoteFailure(errcode.Of(err))
 	}
 	return err
 }
@@ -93,7 +93,7 @@ func (c *Caller) appendForwarded(batches forwardedBatches) (appendOutcome, error
 	if err := c.resolveBatches(batches); err != nil {
 		return appendOutcome{}, err
 	}
-	if err := c.ChargeAppend(bodyBytes(batches)); err != nil {
+	if err := c.Rates().ChargeAppend(BodyBytes(batches)); err != nil {
 		return appendOutcome{}, err
 	}
 	system := c.broker.System()
@@ -105,17 +105,12 @@ func (c *Caller) appendForwarded(batches forwardedBatches) (appendOutcome, error
 // that the caller can retry.
 func (c *Caller) appendLocally(batches []Batch) (outcome appendOutcome, err error) {
 	done := make(chan struct{})
-	// Independent lets a single batch share its log entry with other appends. Last and Alone tell the node that this
-	// client sends nothing else until it has the result.
-	a := Append{
-		Batches:     slices.Clone(batches),
-		Independent: len(batches) == 1,
-		Last:        true,
-		Alone:       true,
-		Done:        func() { close(done) },
-		charged:     true,
+	// Last and Alone tell the node that this client sends nothing else until it has the result.
+	a := Append{Batches: slices.Clone(batches), Last: true, Alone: true, Done: func() { close(done) }}
+	if len(batches) == 1 {
+		a.Kind = single
 	}
-	c.Append(&a)
+	c.appendPaid(&a, a.Kind)
 	<-done
 	err = cmp.Or(a.Err, a.Batches[0].Err)
 	switch {
@@ -124,7 +119,7 @@ func (c *Caller) appendLocally(batches []Batch) (outcome appendOutcome, err erro
 		// because the node refuses only once the conflicting appends are committed.
 		outcome.NotAtEnd = true
 		for i := range a.Batches {
-			usage, _ := c.broker.catalog.Usage(a.Batches[i].To.number) // it is empty if the topic was just deleted
+			usage, _ := c.broker.Catalog.Usage(a.Batches[i].To.number) // it is empty if the topic was just deleted
 			outcome.Offsets = append(outcome.Offsets, usage.End)
 		}
 	case err != nil:

@@ -2,10 +2,7 @@ package broker
 
 import (
 	"cmp"
-	"fmt"
-	"strings"
 
-	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/server/internal/errcode"
 )
@@ -37,12 +34,12 @@ func (c *Caller) Requester() Requester {
 // LogChange writes an audit line for an administrative change that has just finished with err. It logs changes that
 // succeeded or whose outcome is unknown, but not refused ones. The line includes the log's current end offset.
 func (b *Broker) LogChange(by Requester, err error, event string, attrs ...any) {
-	b.logChangeAt(b.Log.EndOffset(), by, err, event, attrs...)
+	b.LogChangeAt(b.Log.EndOffset(), by, err, event, attrs...)
 }
 
-// logChangeAt writes an audit line for an administrative change, whose position in the whole log is offset. A change
+// LogChangeAt writes an audit line for an administrative change, whose position in the whole log is offset. A change
 // that has failed with err is logged only if it may still have taken effect, for example after a timeout.
-func (b *Broker) logChangeAt(offset uint64, by Requester, err error, event string, attrs ...any) {
+func (b *Broker) LogChangeAt(offset uint64, by Requester, err error, event string, attrs ...any) {
 	attrs = append(attrs, "by", by.User, "client", by.Address, "global_offset", offset)
 	if err == nil {
 		b.Logger.Info(event, attrs...)
@@ -54,54 +51,14 @@ func (b *Broker) logChangeAt(offset uint64, by Requester, err error, event strin
 	}
 }
 
-// offsetOf returns where in the log a metadata change was appended, for the audit log. The result is the global offset
+// OffsetOf returns where in the log a metadata change was appended, for the audit log. The result is the global offset
 // (counted across all partitions) of the first record after the change. If the append has failed with err, or its
-// position is unknown, offsetOf returns the log's end offset.
-func (b *Broker) offsetOf(a *core.Append, err error) uint64 {
+// position is unknown, OffsetOf returns the log's end offset.
+func (b *Broker) OffsetOf(a *core.Append, err error) uint64 {
 	if err == nil && a.Index > 0 { // after an error, the node may still use a
 		if position, err := b.Log.PositionAfter(a.Index); err == nil {
 			return position.Offset
 		}
 	}
 	return b.Log.EndOffset()
-}
-
-// topicEvents maps each kind of topic change to the message of its audit line.
-var topicEvents = map[catalog.Op]string{
-	catalog.Create: "topic created", catalog.Delete: "topic deleted", catalog.Grow: "partitions added",
-	catalog.Alter: "settings changed", catalog.Replace: "settings replaced",
-}
-
-// importSteps names, for audit lines, the step of a topic import that each kind of change performs.
-var importSteps = map[catalog.Op]string{catalog.Create: "begun", catalog.Alter: "finished", catalog.Delete: "aborted"}
-
-// settingOperators has the symbol with which the audit log shows each kind of config change, as in
-// "cleanup.policy+=compact". A reset to the default appears as "=" without a value.
-var settingOperators = map[SettingOp]string{
-	SetSetting:     "=",
-	UnsetSetting:   "=",
-	AppendToList:   "+=",
-	RemoveFromList: "-=",
-}
-
-// topicAttrs returns the slog attributes of the audit line for a topic change.
-func topicAttrs(ch *catalog.Change) []any {
-	attrs := []any{"topic", ch.Name}
-	if ch.Partitions > 0 {
-		attrs = append(attrs, "partitions", ch.Partitions)
-	}
-	if ch.ReplicationFactor > 0 {
-		attrs = append(attrs, "replication_factor", ch.ReplicationFactor)
-	}
-	if ch.Import {
-		attrs = append(attrs, "import", importSteps[ch.Op])
-	}
-	var settings []string
-	for _, v := range ch.Settings {
-		settings = append(settings, fmt.Sprintf("%s%s%s", v.Setting, settingOperators[v.Op], v.Value))
-	}
-	if len(settings) > 0 {
-		attrs = append(attrs, "settings", strings.Join(settings, " "))
-	}
-	return attrs
 }

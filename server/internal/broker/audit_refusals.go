@@ -11,32 +11,32 @@ import (
 
 // CheckTopic is [auth.Authorizer.CheckTopic], and records a refusal.
 func (c *Caller) CheckTopic(p api.Permission, topic string) error {
-	return c.auditCheck(c.Authorizer.CheckTopic(p, topic), p, api.TopicResource, topic)
+	return c.AuditCheck(c.Authorizer.CheckTopic(p, topic), p, api.TopicResource, topic)
 }
 
 // CheckGroup is [auth.Authorizer.CheckGroup], and records a refusal.
 func (c *Caller) CheckGroup(p api.Permission, group string) error {
-	return c.auditCheck(c.Authorizer.CheckGroup(p, group), p, api.GroupResource, group)
+	return c.AuditCheck(c.Authorizer.CheckGroup(p, group), p, api.GroupResource, group)
 }
 
 // CheckTransactionalID is [auth.Authorizer.CheckTransactionalID], and records a refusal.
 func (c *Caller) CheckTransactionalID(p api.Permission, id string) error {
-	return c.auditCheck(c.Authorizer.CheckTransactionalID(p, id), p, api.TransactionResource, id)
+	return c.AuditCheck(c.Authorizer.CheckTransactionalID(p, id), p, api.TransactionResource, id)
 }
 
 // CheckSubject is [auth.Authorizer.CheckSubject], and records a refusal.
 func (c *Caller) CheckSubject(p api.Permission, subject string) error {
-	return c.auditCheck(c.Authorizer.CheckSubject(p, subject), p, api.SubjectResource, subject)
+	return c.AuditCheck(c.Authorizer.CheckSubject(p, subject), p, api.SubjectResource, subject)
 }
 
 // CheckCluster is [auth.Authorizer.CheckCluster], and records a refusal.
 func (c *Caller) CheckCluster(p api.Permission) error {
-	return c.auditCheck(c.Authorizer.CheckCluster(p), p, api.ClusterResource, api.ClusterName)
+	return c.AuditCheck(c.Authorizer.CheckCluster(p), p, api.ClusterResource, api.ClusterName)
 }
 
 // CheckWriter is [auth.Authorizer.CheckWriter], and records a refusal.
 func (c *Caller) CheckWriter() error {
-	return c.auditCheck(c.Authorizer.CheckWriter(), api.PermissionIdempotentWrite, api.ClusterResource, api.ClusterName)
+	return c.AuditCheck(c.Authorizer.CheckWriter(), api.PermissionIdempotentWrite, api.ClusterResource, api.ClusterName)
 }
 
 // CheckAdministrator is [auth.Authorizer.CheckAdministrator], and records a refusal.
@@ -55,7 +55,7 @@ func (c *Caller) CheckChange(change auth.UserChange, id *auth.Identity) error {
 	if err == nil {
 		return nil
 	}
-	return c.AuditRefusal(err, userEvents[change.Op], describeAttrs(userAttrs(change)))
+	return c.AuditRefusal(err, change.Event(), audit.DescribeAttrs(change.Attrs()))
 }
 
 // BeginFiltering stops recording refusals until EndFiltering. It is for checks that only leave hidden items out of a
@@ -65,8 +65,8 @@ func (c *Caller) BeginFiltering() { c.filtering++ }
 // EndFiltering undoes one call of [Caller.BeginFiltering].
 func (c *Caller) EndFiltering() { c.filtering-- }
 
-// auditCheck returns err, the result of checking a permission, and records it unless it is nil.
-func (c *Caller) auditCheck(err error, p api.Permission, t api.ResourceType, name string) error {
+// AuditCheck returns err, the result of checking a permission, and records it unless it is nil.
+func (c *Caller) AuditCheck(err error, p api.Permission, t api.ResourceType, name string) error {
 	if err == nil {
 		return nil
 	}
@@ -77,15 +77,7 @@ func (c *Caller) auditCheck(err error, p api.Permission, t api.ResourceType, nam
 // refusal that does not come from one of the Check methods.
 func (c *Caller) AuditRefusal(err error, operation, resource string) error {
 	if err != nil && c.Err == nil && c.filtering == 0 && c.Auditing() {
-		c.countAccess(audit.Refusal, operation, resource)
+		c.broker.Audit.Count(c.AuditAuthor(), audit.Refusal, operation, resource)
 	}
 	return err
-}
-
-func (c *Caller) countAccess(class audit.Class, operation, resource string) {
-	by := c.Requester()
-	c.broker.audit.tally.Add(audit.Access{
-		Class: class, User: by.User, Token: c.id.TokenID(), Client: by.Address,
-		Operation: operation, Resource: resource,
-	})
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"time"
 
+	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/partition"
 	"github.com/zue-log/zue/server/internal/cluster"
 )
@@ -99,4 +100,10 @@ func (d *downloads) endScan() bool {
 	d.releaseScanSlot()
 	d.releaseScanSlot = nil
 	return true
+}
+
+// LocateRemovals is [partition.Reader.LocateRemovals], within the limits of a caller's request. It checks no
+// permission.
+func (b *Broker) LocateRemovals(c *Caller, starts []catalog.Start) {
+	c.committedReader().LocateRemovals(starts)
 }

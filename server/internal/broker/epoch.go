@@ -34,7 +34,7 @@ func BatchEpoch(b *storage.PartitionBatch) int32 { return epochOf(b.Term) }
 // Epoch returns the current leader epoch, which all partitions share. The leader derives it from its own Raft term, and
 // other nodes from their last committed entry. A candidate's term is not used, because clients that had seen it would
 // ignore a leader with a lower epoch.
-func (c *Caller) Epoch() int32 { return epochOf(max(c.broker.Node.Term(), c.broker.catalog.Term())) }
+func (c *Caller) Epoch() int32 { return epochOf(max(c.broker.Node.Term(), c.broker.Catalog.Term())) }
 
 var (
 	errFencedEpoch  = errcode.New(errcode.FencedEpoch, "the leader has changed: ask for metadata again")
@@ -91,7 +91,7 @@ func (c *Caller) EpochAt(p PartitionRef, offset uint64) int32 {
 	}
 	term, found, err := c.uncommittedReader().TermAt(p.number, offset, bounds.End)
 	if damage := storage.DamageIn(err); damage != nil {
-		c.broker.requestRepair(damage) // without waiting for the repair, because the client does not need the epoch
+		c.broker.RequestRepair(damage) // without waiting for the repair, because the client does not need the epoch
 	}
 	if err == nil && !found {
 		return c.Epoch()

@@ -219,7 +219,7 @@ func (f *Fetch) Finish() error {
 	for i := range f.Response {
 		records += f.Response[i].recordCount
 	}
-	b.traffic.sentRecords.Add(records)
+	b.Traffic.SentRecords.Add(records)
 	return nil
 }
 
@@ -319,7 +319,7 @@ func (f *Fetch) awaitRecords(ctx context.Context, gather bool) error {
 	if wakesAtAnyAppend {
 		return f.caller.broker.Log.WaitFor(ctx, f.wakeAt[0].Offset)
 	}
-	return f.caller.broker.catalog.Wait(ctx, f.wakeAt...)
+	return f.caller.broker.Catalog.Wait(ctx, f.wakeAt...)
 }
 
 // reserveForResponse reserves the memory that the response occupies while a slow client reads it. If it has to wait for

@@ -24,7 +24,7 @@ func (f *Fetch) PredictNext() *Prefetch {
 	if f.recordBytes < minBacklog || !slices.ContainsFunc(f.Response, hasBacklog) {
 		return nil
 	}
-	if f.caller.takeQuota(api.ConsumerByteRate, 0) > 0 {
+	if f.caller.Rates().Take(api.ConsumerByteRate, 0) > 0 {
 		return nil // the batches would occupy memory while the next fetch is delayed
 	}
 	next := f.caller.NewFetch(len(f.Response), FetchOptions{

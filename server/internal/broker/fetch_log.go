@@ -9,7 +9,7 @@ import (
 // withoutRemoved filters the batches of a fetch of the whole log. The files keep the records of deleted topics, and
 // those before a log start offset, until the cleaner rewrites them.
 func (f *Fetch) withoutRemoved(batches []partition.LogBatch) ([]partition.LogBatch, error) {
-	topics := f.caller.broker.catalog
+	topics := f.caller.broker.Catalog
 	kept := batches[:0]
 	for _, b := range batches {
 		usage, _ := topics.Usage(b.Partition) // it is empty if the catalog has not applied the topic's creation yet

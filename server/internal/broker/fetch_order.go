@@ -50,7 +50,7 @@ func (f *Fetch) readInOrder() {
 // It uses the current end offset instead of p.End. If the merge overlooked a record that has just arrived, it could
 // send later records of other partitions first.
 func (f *Fetch) mayHaveUnread(p *Fetched) bool {
-	current, err := f.caller.broker.catalog.Usage(p.Ref.number)
+	current, err := f.caller.broker.Catalog.Usage(p.Ref.number)
 	if err != nil {
 		return true // the merge must notice that the partition was just deleted
 	}
@@ -91,7 +91,7 @@ func (f *Fetch) readMerged(ranges []storage.PartitionRange, partitions []*Fetche
 	}
 	// If retention has removed records in the meantime, the client must learn of it.
 	for _, p := range partitions {
-		if u, err := b.catalog.Usage(p.Ref.number); err == nil && u.Start > p.Offset {
+		if u, err := b.Catalog.Usage(p.Ref.number); err == nil && u.Start > p.Offset {
 			p.Start = u.Start
 			p.Err = b.Error(&storage.OffsetError{Offset: p.Offset, First: u.Start, End: u.End})
 			f.addToResponse(*p)
@@ -126,7 +126,7 @@ func (f *Fetch) merge(ranges []storage.PartitionRange) (runs []partition.Run, on
 	// A large merge counts as one of the user's slow requests. Both branches retry once after repairing corrupt data.
 	if len(ranges) > maxCheapMerge {
 		err = f.caller.runSlowRead(read)
-	} else if f.caller.shouldRetryAfterRepair(read()) {
+	} else if f.caller.ShouldRetryAfterRepair(read()) {
 		err = read()
 	}
 	return runs, onHeap, err

@@ -46,6 +46,8 @@ type Redirector struct {
 	// StaysWithLeader keeps the leader from spreading the consumer's replays. A follower still sends the consumer back,
 	// because the leader may be configured differently.
 	StaysWithLeader bool
+	// Voters returns the voters as the leader has last described them. The result must not be changed.
+	Voters interface{ Homes() Homes }
 
 	// served says that the connection has had a response with records.
 	served bool
@@ -157,15 +159,15 @@ func (f *Fetch) readOrRedirect(r *Redirector) {
 // canAllLeave reports whether each partition of the request can be read from one of the followers instead of here.
 func (f *Fetch) canAllLeave(followers []cluster.ReadReplica) bool {
 	return !slices.ContainsFunc(f.Partitions, func(p FetchPartition) bool {
-		number, exists := f.caller.lookUpNumber(&p.Ref)
-		_, found := f.caller.replicaFor(number, followers)
+		number, exists := f.caller.broker.LookUpNumber(&p.Ref)
+		_, found := f.replicaFor(number, followers)
 		return exists && (!found || f.caller.IsDirect(number))
 	})
 }
 
 // hasQuota reports whether the consumer has a byte rate. Each node enforces that by itself, so a consumer that reads
 // from three nodes would get three times its rate.
-func (f *Fetch) hasQuota() bool { return f.caller.rate(api.ConsumerByteRate).Value != 0 }
+func (f *Fetch) hasQuota() bool { return f.caller.Rates().Limit(api.ConsumerByteRate) != 0 }
 
 // sendToRack divides the partitions among the followers in the consumer's rack.
 func (f *Fetch) sendToRack(followers []cluster.ReadReplica) {
@@ -174,7 +176,7 @@ func (f *Fetch) sendToRack(followers []cluster.ReadReplica) {
 		if p.Err != nil || p.Diverged || f.caller.IsDirect(p.Ref.number) {
 			continue
 		}
-		if node, found := f.caller.replicaFor(p.Ref.number, followers); found {
+		if node, found := f.replicaFor(p.Ref.number, followers); found {
 			f.redirect(p, node)
 		}
 	}
@@ -190,7 +192,7 @@ func (f *Fetch) spreadReplay(r *Redirector, replicas []cluster.ReadReplica) {
 		return
 	}
 	b := f.caller.broker
-	switch b.traffic.writeLoad.sample(time.Now(), func() uint64 { return b.Log.Metrics().Bytes }) {
+	switch b.writeLoad.sample(time.Now(), func() uint64 { return b.Log.Metrics().Bytes }) {
 	case maybeBusy:
 		return // a move cannot be taken back, so wait for the next sample
 	case busy:
@@ -201,7 +203,7 @@ func (f *Fetch) spreadReplay(r *Redirector, replicas []cluster.ReadReplica) {
 		if !p.tracksLeader() || !r.mayMove(p.Ref.number) || f.backlog(p) < minMovedBytes {
 			continue
 		}
-		if node, found := f.caller.replicaFor(p.Ref.number, replicas); found && node != b.Self {
+		if node, found := f.replicaFor(p.Ref.number, replicas); found && node != b.Self {
 			f.redirect(p, node)
 			f.spreadsReplay = true
 		}
@@ -229,7 +231,7 @@ func (f *Fetch) backlog(p *Fetched) uint64 {
 	if !hasBacklog(*p) || f.caller.IsDirect(p.Ref.number) {
 		return 0
 	}
-	bounds, err := f.caller.broker.catalog.View(p.Ref.number)
+	bounds, err := f.caller.broker.Catalog.View(p.Ref.number)
 	if err != nil || bounds.End <= bounds.Start {
 		return 0 // the topic was deleted or emptied a moment ago
 	}
@@ -278,7 +280,7 @@ func (f *Fetch) noteRedirects(r *Redirector) {
 		if p.Replica == 0 {
 			continue
 		}
-		b.traffic.redirects.Add(1)
+		b.Traffic.Redirects.Add(1)
 		if f.spreadsReplay {
 			r.noteMove(p.Ref.number, p.Offset)
 		}

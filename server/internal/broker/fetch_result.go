@@ -252,7 +252,7 @@ func (f *Fetch) readPartition(topics *resolver, i int) (p Fetched, fits bool) {
 	if p.Ref.isWholeLog() {
 		// The fetch reads all partitions as one stream. Note the last applied entry before reading the offsets. If a
 		// transaction ends in between, a later wait for new entries then returns at once, instead of missing it.
-		f.appliedIndex = f.caller.broker.catalog.AppliedIndex()
+		f.appliedIndex = f.caller.broker.Catalog.AppliedIndex()
 	}
 	bounds, err := topics.bounds(&p.Ref)
 	p.setBounds(bounds)
@@ -265,7 +265,7 @@ func (f *Fetch) readPartition(topics *resolver, i int) (p Fetched, fits bool) {
 	if err == nil && p.Offset != p.End && !p.Diverged {
 		err = f.readRecords(&p)
 		readFailed := err != nil && !errors.Is(err, storage.ErrBeyondLimit)
-		if readFailed && f.caller.shouldRetryAfterRepair(err) {
+		if readFailed && f.caller.ShouldRetryAfterRepair(err) {
 			err = f.readRecords(&p)
 		}
 	}
@@ -320,7 +320,7 @@ func (f *Fetch) readRecords(p *Fetched) error {
 // appends.
 func (f *Fetch) readLog(p *Fetched) error {
 	reader := f.caller.committedReader()
-	view := f.caller.broker.catalog.LogView()
+	view := f.caller.broker.Catalog.LogView()
 	batches, next, lease, err := reader.LogBatches(view, p.Offset, p.ReadableEnd, f.options.MaxBytes)
 	if err != nil {
 		return err

@@ -93,17 +93,17 @@ func (c *Caller) newRequest(name string) (forwardedRequest, error) {
 func (request forwardedRequest) encode(argument any) (encoded []byte, err error) {
 	// An argument with a binary encoding follows the JSON, after a line feed.
 	if binary, ok := argument.(encoding.BinaryAppender); ok {
-		encoded, err = encode(request)
+		encoded, err = EncodeJSON(request)
 		if err != nil {
 			return nil, err
 		}
 		return binary.AppendBinary(append(encoded, '\n'))
 	}
-	request.Argument, err = encode(argument)
+	request.Argument, err = EncodeJSON(argument)
 	if err != nil {
 		return nil, err
 	}
-	return encode(request)
+	return EncodeJSON(request)
 }
 
 // ServeForwarded runs an operation that another node has forwarded, and returns the encoded response.
@@ -111,7 +111,7 @@ func (b *Broker) ServeForwarded(request []byte) []byte {
 	var response forwardedResponse
 	result, err := b.runForwarded(request)
 	if err == nil {
-		response.Result, err = encode(result)
+		response.Result, err = EncodeJSON(result)
 	}
 	if len(response.Result) > wire.MaxCallJSON {
 		err = errcode.New(errcode.IO, "the leader's response of %d bytes is too large for another node: ask the leader",
@@ -120,7 +120,7 @@ func (b *Broker) ServeForwarded(request []byte) []byte {
 	if err != nil {
 		response = forwardedResponse{Error: errcode.Of(b.Error(err))}
 	}
-	encoded, _ := encode(response) // it has only strings, and valid JSON
+	encoded, _ := EncodeJSON(response) // it has only strings, and valid JSON
 	return encoded
 }
 
@@ -169,8 +169,8 @@ func (b *Broker) runForwarded(encoded []byte) (result any, err error) {
 	return op.fromNode(&c, argument)
 }
 
-// encode is like json.Marshal, but does not spend six bytes on each "<", ">" and "&".
-func encode(value any) ([]byte, error) {
+// EncodeJSON is like json.Marshal, but does not spend six bytes on each "<", ">" and "&".
+func EncodeJSON(value any) ([]byte, error) {
 	var out bytes.Buffer
 	e := json.NewEncoder(&out)
 	e.SetEscapeHTML(false)
@@ -199,4 +199,37 @@ func decodeResponse(encoded []byte, to any) error {
 		return fmt.Errorf("decode the response of another node: %w", err)
 	}
 	return nil
+}
+
+// Ask runs an operation on another node as the server itself, and waits for the result until ctx ends.
+func (b *Broker) Ask(ctx context.Context, node core.NodeID, name string, argument, result any) error {
+	system := b.System()
+	defer system.Meter.Close()
+	return system.forward(ctx, node, name, argument, result)
+}
+
+// Deferred is an operation that will be sent to the leader on behalf of a client, after the client's [Caller] is gone.
+type Deferred struct{ request forwardedRequest }
+
+// Defer captures the identity of a caller for [Broker.ForwardAppend].
+func (b *Broker) Defer(c *Caller, operation string) (Deferred, error) {
+	request, err := c.newRequest(operation)
+	return Deferred{request}, err
+}
+
+// ForwardAppend runs an operation that appends on the leader, which may be this node. It takes none of the user's slots
+// for forwarded requests. If the leader cannot be reached, that counts as a failed append.
+func (b *Broker) ForwardAppend(d Deferred, argument, result any) error {
+	request, err := d.request.encode(argument)
+	if err != nil {
+		return b.Error(err)
+	}
+	var response []byte
+	if b.Node.Term() != 0 || b.Cluster.Alone() {
+		response = b.ServeForwarded(request)
+	} else if response, err = b.Cluster.Forward(b.Limits.Aborted, b.Cluster.Leader(), request); err != nil {
+		b.Outages.NoteFailure(errcode.Of(err))
+		return err
+	}
+	return b.Error(decodeResult(response, result))
 }

@@ -29,7 +29,7 @@ func TestResponseOfANewerLeader(t *testing.T) {
 
 // A leader refuses a request that it does not fully understand, and says that it has changed nothing.
 func TestRequestOfANewerFollower(t *testing.T) {
-	var changes topicChanges
-	err := decodeRequest([]byte(`{"Changes":[],"Later":true}`), &changes)
+	var request forwardedRequest
+	err := decodeRequest([]byte(`{"operation":"append","later":true}`), &request)
 	require.ErrorIs(t, err, errcode.InvalidRequest)
 }

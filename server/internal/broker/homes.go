@@ -1,27 +1,13 @@
 package broker
 
 import (
-	"context"
 	"slices"
-	"sync"
-	"time"
 
-	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/replication/core"
 )
 
 // The home of a direct topic's partition is the node to which clients are sent for it. Every node accepts and serves
 // every partition, so homes affect only speed and cost. docs/internals/direct-topics.md has the design.
-
-const (
-	// homesLifetime is how long a node uses the leader's list of homes, and how long it waits for a new one.
-	homesLifetime = time.Second
-	// settlingTime is how long a new leader assumes that each connected voter is fit. Clients ask for metadata right
-	// after an election, and keep it for minutes, so they would otherwise all stay with the leader.
-	settlingTime = 10 * time.Second
-	// recoveryTime is how long the nodes may need to notice that an outage of the bucket is over.
-	recoveryTime = probeTimeout + 2*time.Second
-)
 
 // Home is a voter, as a candidate for the home of partitions.
 type Home struct {
@@ -33,79 +19,6 @@ type Home struct {
 
 // Homes lists voters in the order of their numbers.
 type Homes []Home
-
-// listHomes is the internal operation that asks the leader which voters are fit to be homes.
-var listHomes = api.Op[struct{}, Homes]{Name: "homes", OnLeader: true}
-
-// listHomes returns the voters. One without access to the bucket is unfit, except during an outage for all and just
-// after it. Clients would otherwise stay for minutes with the node that happens to recover first.
-func (c *Caller) listHomes(struct{}) (Homes, error) {
-	b := c.broker
-	if homes := b.voters(needsBucket); slices.ContainsFunc(homes, func(h Home) bool { return h.Fit }) {
-		if at := b.bucket.outageAt.Load(); at == nil || time.Since(*at) > recoveryTime {
-			return homes, nil
-		}
-	} else {
-		b.bucket.outageAt.Store(new(time.Now()))
-	}
-	return b.voters(!needsBucket), nil
-}
-
-// needsBucket is the argument of voters with which a node is fit only if it can use the bucket.
-const needsBucket = true
-
-// voters returns the voters as this leader sees them.
-func (b *Broker) voters(needsBucket bool) (homes Homes) {
-	var st api.Status
-	b.Cluster.Describe(&st, b.Sync)
-	nodes, raft := st.Cluster, b.Cluster.Observation()
-	settling := time.Since(raft.TermSince) < settlingTime
-	for _, n := range nodes.Nodes {
-		works := slices.ContainsFunc(raft.Replicas, func(r core.Replica) bool {
-			return uint16(r.Peer.Node()) == n.Node && r.InSync && (r.SeesBucket || !needsBucket)
-		})
-		if slices.Contains(nodes.Voters, n.Node) {
-			fit := n.Node == nodes.Node || n.Connected && (works || settling)
-			fit = fit && !(needsBucket && b.bucket.isLost(n.Node))
-			homes = append(homes, Home{Node: n.Node, Rack: n.Rack, External: n.External != "", Fit: fit})
-		}
-	}
-	slices.SortFunc(homes, func(x, y Home) int { return int(x.Node) - int(y.Node) })
-	return homes
-}
-
-// homesCache has the leader's last list of homes.
-type homesCache struct {
-	mu      sync.Mutex // is held while the leader is asked
-	homes   Homes
-	leader  core.NodeID
-	askedAt time.Time
-}
-
-// Homes returns the voters as the leader has last described them, or none if it has never done so. It may wait a second
-// for the leader. The result must not be changed.
-func (c *Caller) Homes() Homes {
-	b := c.broker
-	cache := &b.homes
-	cache.mu.Lock()
-	defer cache.mu.Unlock()
-	leader := b.Cluster.Leader()
-	if leader == 0 || leader == cache.leader && time.Since(cache.askedAt) < homesLifetime {
-		return cache.homes
-	}
-	system := b.System()
-	defer system.Meter.Close()
-	ctx, cancel := context.WithTimeout(b.Limits.Stopping, homesLifetime)
-	defer cancel()
-	var homes Homes
-	if leader == b.Self {
-		cache.homes, _ = system.listHomes(struct{}{}) // it never fails
-	} else if system.forward(ctx, leader, listHomes.Name, struct{}{}, &homes) == nil {
-		cache.homes = homes
-	}
-	cache.leader, cache.askedAt = leader, time.Now()
-	return cache.homes
-}
 
 // For returns the homes that a client may be sent to: only those of its rack if one of them is fit, and otherwise all.
 // rack may be empty. Nodes for which reachable returns false become unfit.
@@ -142,7 +55,7 @@ func (f *Fetch) sendDirectToRack(r *Redirector) {
 	if r.Rack == "" || !slices.ContainsFunc(f.Response, func(p Fetched) bool { return c.IsDirect(p.Ref.number) }) {
 		return
 	}
-	homes := c.Homes().For(r.Rack, func(n Home) bool { return n.External || !r.External })
+	homes := r.Voters.Homes().For(r.Rack, func(n Home) bool { return n.External || !r.External })
 	if slices.ContainsFunc(homes, func(n Home) bool { return n.Node == uint16(c.broker.Self) }) {
 		return
 	}
@@ -150,7 +63,7 @@ func (f *Fetch) sendDirectToRack(r *Redirector) {
 		p := &f.Response[i]
 		home, found := homes.Of(p.Ref.number)
 		canMove := p.Err == nil && !p.Diverged && c.IsDirect(p.Ref.number)
-		if found && home.Rack == r.Rack && canMove && c.isListed(p.Ref.number)(home.Node) {
+		if found && home.Rack == r.Rack && canMove && f.isListed(p.Ref.number)(home.Node) {
 			f.redirect(p, core.NodeID(home.Node))
 		}
 	}

@@ -30,14 +30,14 @@ func (s *KeySearch) Run(c *Caller, t Topic, found map[string][]int) (unsearched 
 			unsearched = append(unsearched, index)
 		}
 	}
-	c.ChargeReadWork(s.bytesRead - before)
+	c.Rates().ChargeReadWork(s.bytesRead - before)
 	return unsearched
 }
 
 // visitKeys calls visit for each record of a partition that has a key and a value, even in an open transaction. It
 // reports whether it has reached the end.
 func (s *KeySearch) visitKeys(c *Caller, number uint32, visit func(key []byte)) (complete bool) {
-	bounds, err := c.broker.catalog.View(number)
+	bounds, err := c.broker.Catalog.View(number)
 	if err != nil || c.Size(number, bounds) > uint64(max(maxKeySearchBytes-s.bytesRead, 0)) {
 		return false
 	}

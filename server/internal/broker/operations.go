@@ -12,6 +12,7 @@ import (
 	"github.com/zue-log/zue/server/internal/argument"
 	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/limit"
+	"github.com/zue-log/zue/server/internal/outage"
 )
 
 // docs/internals/operations.md has the design of the table of operations.
@@ -100,7 +101,7 @@ func (op *Operation) Invoke(c *Caller, encoded []byte) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	encoded, err = encode(result)
+	encoded, err = EncodeJSON(result)
 	if err != nil {
 		return encoded, err
 	}
@@ -126,25 +127,25 @@ func isDryRun(encoded []byte) bool {
 // like [Caller.AwaitLeader], and never repeats an attempt that may have been applied.
 func Call[A, R any](c *Caller, op api.Op[A, R], a A) (result R, err error) {
 	if op.AboutNode {
-		result, _, err = callOnce(c, op, a)
+		result, _, err = CallOnce(c, op, a)
 		return result, err
 	}
 	var forwarded bool
 	err = c.AwaitLeader(func() (err error) {
-		result, forwarded, err = callOnce(c, op, a)
+		result, forwarded, err = CallOnce(c, op, a)
 		return err
 	})
 	if err == nil && forwarded && api.Spec(op).Changes() {
 		// Catch up with the leader, so that the client's next request to this node sees the change. Ignore a failure,
 		// because the change is committed anyway.
-		_, _ = c.ReadIndex(leaderlessAfter)
+		_, _ = c.ReadIndex(outage.LeaderlessAfter)
 	}
 	return result, err
 }
 
-// callOnce runs an operation once, on the leader if the operation requires it. Unlike [Call], it does not retry during
+// CallOnce runs an operation once, on the leader if the operation requires it. Unlike [Call], it does not retry during
 // an election. If forwarded is true, the operation was sent to another node, and this node may not see its effects yet.
-func callOnce[A, R any](c *Caller, op api.Op[A, R], a A) (result R, forwarded bool, err error) {
+func CallOnce[A, R any](c *Caller, op api.Op[A, R], a A) (result R, forwarded bool, err error) {
 	b := c.broker
 	if op.OnLeader {
 		err = cmp.Or(c.Err, c.CheckLeader())

@@ -104,7 +104,7 @@ func (r *resolver) resolve(p *PartitionRef) (uint32, error) {
 	case p.index >= 0 && int(p.index) < len(r.topic.Partitions):
 		p.number, p.hasNumber = r.topic.Partitions[p.index], true
 		return p.number, nil
-	case !c.broker.catalog.FullyLoaded():
+	case !c.broker.Catalog.FullyLoaded():
 		// This node is still loading its metadata, so the partition may exist.
 		return 0, c.broker.Error(catalog.ErrStillLoading)
 	}
@@ -123,7 +123,7 @@ func (c *Caller) topicOf(permission api.Permission, p *PartitionRef) (t Topic, e
 		}
 		p.topic, p.hasName = t.Name, true
 	default:
-		found, _ := c.broker.catalog.Lookup(p.topic)
+		found, _ := c.broker.Catalog.Lookup(p.topic)
 		t.Partitions = found.Partitions
 	}
 	t.Name = p.topic
@@ -138,17 +138,17 @@ func (c *Caller) checkNumber(permission api.Permission, number uint32) error {
 	if c.Err != nil || number == wire.WholeLog {
 		return c.CheckAdministrator()
 	}
-	if _, err := b.catalog.Usage(number); err != nil {
+	if _, err := b.Catalog.Usage(number); err != nil {
 		return b.Error(err)
 	}
 	// An administrator may use every topic that is not reserved, so only the names of reserved topics need a lookup.
 	if c.Administrator() {
-		if name, reserved := b.names.reserved(b.catalog, number); reserved {
+		if name, reserved := b.names.reserved(b.Catalog, number); reserved {
 			return c.CheckTopic(permission, name)
 		}
 		return nil
 	}
-	name, exists := b.names.lookup(b.catalog, number)
+	name, exists := b.names.lookup(b.Catalog, number)
 	if !exists {
 		return b.Error(catalog.ErrUnknown)
 	}
@@ -173,7 +173,7 @@ func (c *Caller) ResolveOnLeader(permission api.Permission, p *PartitionRef) (ui
 	if err := c.CheckLeader(); err != nil {
 		return 0, err
 	}
-	if _, err := c.broker.readIndex(c.broker.Limits.Aborted); err != nil {
+	if _, err := c.broker.ReadIndex(c.broker.Limits.Aborted); err != nil {
 		return 0, err
 	}
 	c.caughtUp = true
@@ -211,7 +211,7 @@ func (r *resolver) bounds(p *PartitionRef) (Bounds, error) {
 	case p.isWholeLog():
 		return c.broker.logBounds(), nil
 	}
-	bounds, err := c.broker.catalog.View(number)
+	bounds, err := c.broker.Catalog.View(number)
 	if p.byID && errors.Is(err, catalog.ErrUnknown) { // the topic was deleted after p was resolved
 		return Bounds{}, errUnknownTopicID
 	}
@@ -221,10 +221,10 @@ func (r *resolver) bounds(p *PartitionRef) (Bounds, error) {
 // logBounds returns the readable range of the whole log in global offsets, which count the records of all partitions.
 // The range begins after the last record that was moved to tiered storage.
 func (b *Broker) logBounds() Bounds {
-	tieredEnd, _ := b.catalog.Objects().GlobalEndOffset() // a read gets the error
+	tieredEnd, _ := b.Catalog.Objects().GlobalEndOffset() // a read gets the error
 	start := max(b.Log.FirstOffset(), tieredEnd)
 	end := b.Log.EndOffset()
-	oldestOpenTransaction := b.catalog.LogView().FirstOpenGlobalOffset
+	oldestOpenTransaction := b.Catalog.LogView().FirstOpenGlobalOffset
 	return Bounds{
 		Usage:            catalog.Usage{Start: start, End: end},
 		LastStableOffset: max(start, min(end, oldestOpenTransaction)),
@@ -237,7 +237,7 @@ func (c *Caller) LastStableOffset() uint64 { return c.broker.logBounds().LastSta
 
 // PartitionName returns the topic of a partition and its index there, if it exists and the caller may describe it.
 func (c *Caller) PartitionName(number uint32) (topic string, index int32, ok bool) {
-	t, _ := c.broker.catalog.TopicOf(number)
+	t, _ := c.broker.Catalog.TopicOf(number)
 	at, found := slices.BinarySearch(t.Partitions, number)
 	return t.Name, int32(at), found && c.Allows(api.PermissionDescribe, t.Name)
 }
@@ -245,9 +245,9 @@ func (c *Caller) PartitionName(number uint32) (topic string, index int32, ok boo
 // Stored returns the number of readable offsets in a topic, and their approximate size in bytes. It is cheap. The
 // caller must have checked the describe permission.
 func (c *Caller) Stored(topic string) (records, bytes uint64) {
-	t, _ := c.broker.catalog.Lookup(topic)
+	t, _ := c.broker.Catalog.Lookup(topic)
 	for _, number := range t.Partitions {
-		u, _ := c.broker.catalog.View(number) // it is empty if the topic was just deleted
+		u, _ := c.broker.Catalog.View(number) // it is empty if the topic was just deleted
 		records += u.LastStableOffset - u.Start
 		bytes += c.Size(number, u)
 	}
@@ -265,7 +265,7 @@ func (c *Caller) HasBucket() bool { return c.broker.Node.HasBucket() }
 
 // TieredSize returns how many bytes of a partition are in tiered storage.
 func (c *Caller) TieredSize(number uint32) uint64 {
-	objects, _ := c.broker.catalog.Objects().Live(number) // an estimate can do without them
+	objects, _ := c.broker.Catalog.Objects().Live(number) // an estimate can do without them
 	return uint64(objects.Bytes())
 }
 
@@ -276,15 +276,8 @@ func (c *Caller) LocalLogStartOffset(p PartitionRef) (uint64, error) {
 	if err != nil {
 		return 0, err
 	}
-	objects, err := c.broker.catalog.Objects().Live(number)
+	objects, err := c.broker.Catalog.Objects().Live(number)
 	return objects.End(), c.broker.Error(err)
-}
-
-// localLogStart returns the offset before which a partition's records are in tiered storage. It returns 0 if there are
-// none, or if the node cannot tell.
-func (b *Broker) localLogStart(number uint32) uint64 {
-	objects, _ := b.catalog.Objects().Live(number)
-	return objects.End()
 }
 
 // topicNames maps cluster-wide partition numbers to topic names. Numbers ascend and are never reused, so a cached name
@@ -348,7 +341,7 @@ func (n *topicNames) lookup(topics *catalog.Reader, number uint32) (name string,
 		return name, true
 	}
 	names := map[uint32]string{}
-	for t := range allTopics(topics, "") {
+	for t := range topics.All("") {
 		for _, p := range t.Partitions {
 			names[p] = t.Name
 		}
@@ -363,4 +356,33 @@ func (n *topicNames) cached(number uint32) (name string, ok bool) {
 		name, ok = (*names)[number]
 	}
 	return name, ok
+}
+
+// IsDirect reports whether a resolved partition belongs to a direct topic.
+func (c *Caller) IsDirect(partition uint32) bool {
+	_, direct := c.broker.Catalog.Objects().DirectTopicOf(partition)
+	return direct
+}
+
+// HasDirectTopics reports whether any direct topic exists, as far as this node knows.
+func (c *Caller) HasDirectTopics() bool { return c.broker.Catalog.Objects().HasDirectTopics() }
+
+// LookUpDirect reports whether the partition of a name or an id exists, and whether it belongs to a direct topic. It
+// checks no permission.
+func (b *Broker) LookUpDirect(p *PartitionRef) (direct, exists bool) {
+	number, exists := b.LookUpNumber(p)
+	_, direct = b.Catalog.Objects().DirectTopicOf(number)
+	return exists && direct, exists
+}
+
+// LookUpNumber returns the number of the partition of a name or an id. It checks no permission.
+func (b *Broker) LookUpNumber(p *PartitionRef) (number uint32, exists bool) {
+	t, _ := b.Catalog.Lookup(p.topic)
+	if p.byID {
+		t, _ = b.Catalog.LookupID(p.id)
+	}
+	if p.index < 0 || int(p.index) >= len(t.Partitions) {
+		return 0, false
+	}
+	return t.Partitions[p.index], true
 }

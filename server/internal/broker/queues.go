@@ -33,6 +33,13 @@ func (b *Broker) BlockTopicDeletions() (release func()) {
 	return b.deleting.RUnlock
 }
 
+// BeginTopicDeletion waits for the requests that have called [Broker.BlockTopicDeletions], and blocks new ones until
+// end is called.
+func (b *Broker) BeginTopicDeletion() (end func()) {
+	b.deleting.Lock()
+	return b.deleting.Unlock
+}
+
 // Forwarded reports whether another node has passed the request to this one.
 func (c *Caller) Forwarded() bool { return c.forwardedFor != nil }
 
@@ -78,7 +85,7 @@ func (c *Caller) Batches(s Span, visit func([]storage.PartitionBatch)) (next uin
 		next = after
 		return nil
 	}
-	if err = read(); c.shouldRetryAfterRepair(err) {
+	if err = read(); c.ShouldRetryAfterRepair(err) {
 		err = read()
 	}
 	if err != nil {
@@ -89,7 +96,7 @@ func (c *Caller) Batches(s Span, visit func([]storage.PartitionBatch)) (next uin
 
 // Compacted reports whether a resolved partition belongs to a compacted topic.
 func (c *Caller) Compacted(p PartitionRef) bool {
-	policy, _ := c.broker.policy(p.number)
+	policy, _ := c.broker.Policy(p.number)
 	return policy.Compact
 }
 
@@ -108,7 +115,7 @@ func (c *Caller) OpenBatch(b *batch.Framed) (batch.Reader, error) {
 }
 
 // CountSent adds to the metric of records sent to clients.
-func (c *Caller) CountSent(records int) { c.broker.traffic.sentRecords.Add(uint64(records)) }
+func (c *Caller) CountSent(records int) { c.broker.Traffic.SentRecords.Add(uint64(records)) }
 
 // Await is a long poll. It blocks until a record arrives at one of the positions, ctx ends, or timeout has passed. It
 // returns early if other requests need this request's memory. It reports whether the request should continue: it has
@@ -128,7 +135,7 @@ func (c *Caller) Await(ctx context.Context, timeout time.Duration, positions []c
 	defer unregister()
 	// Until Resume, the memory budget may end the request to reclaim its memory.
 	m.Account.AwaitClient(endRequest)
-	_ = c.broker.catalog.Wait(waitCtx, positions...) // it fails only when waitCtx ends
+	_ = c.broker.Catalog.Wait(waitCtx, positions...) // it fails only when waitCtx ends
 	m.Account.Resume(0)
 	c.refreshPermissions()
 	return requestCtx.Err() == nil && !m.Gone()
@@ -139,7 +146,8 @@ func (c *Caller) Await(ctx context.Context, timeout time.Duration, positions []c
 func (c *Caller) CheckBatch(b *Batch) error {
 	defer c.Meter.FreeBatch()
 	var a Append
-	c.admit(&a, b, new(batchChecks))
+	admission := Admission{caller: c, request: &a}
+	admission.admit(b, nil)
 	c.holds = append(c.holds, a.holds...)
 	return cmp.Or(a.Err, b.overQuota, c.broker.Error(c.broker.Node.RefusalOfRecords()))
 }
@@ -152,7 +160,7 @@ func (c *Caller) CheckRecord(p PartitionRef, rec *batch.Record) (maxBody int, er
 	if err != nil {
 		return 0, err
 	}
-	policy, _ := c.broker.policy(number)
+	policy, _ := c.broker.Policy(number)
 	r := RecordBuffer{maxMessageBytes: policy.MaxMessageBytes, keyRequired: policy.Compact}
 	r.schemas = c.newSchemaValidator(number, &policy)
 	return int(policy.MaxMessageBytes - batch.FrameSize), r.checkRecord(rec, batch.Size([]batch.Record{*rec}, 0))

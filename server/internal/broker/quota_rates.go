@@ -5,10 +5,8 @@ import (
 	"context"
 	"errors"
 	"math/rand/v2"
-	"sync/atomic"
 	"time"
 
-	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/limit"
@@ -16,7 +14,7 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
-// This file enforces byte rates, and counts the traffic of users and topics. docs/internals/quotas.md has the design.
+// This file makes requests wait for their byte rates. docs/internals/quotas.md has the design.
 
 const (
 	// A request that waits for its quota tries again after at most quotaPoll, plus a random part of quotaJitter, which
@@ -26,100 +24,41 @@ const (
 	// ThrottlePause is how long to delay a read that gets no records because of its quota, so that it is not repeated
 	// in a tight loop.
 	ThrottlePause = 250 * time.Millisecond
-
-	// A user may write this much of its groups' state regardless of quotas, so that its consumers continue to work while
-	// its producers are throttled.
-	freeStatePerRequest = 32 << 10
-	freeStatePerSecond  = 128 << 10
-	freeStateBurst      = 1 << 20
 )
-
-// traffic is a node's state of byte rates and usage.
-type traffic struct {
-	buckets       quota.Buckets
-	users, topics quota.Counters
-	freeState     *limit.Rate   // by user
-	readBytes     atomic.Uint64 // of all clients
-	sentRecords   atomic.Uint64 // number of records sent to clients
-	redirects     atomic.Uint64 // number of times that a consumer's partition was sent to another node
-	writeLoad     loadSampler   // decides which nodes may serve replays
-}
 
 // isUser reports whether the caller is subject to byte rates, unlike admin keys and the server itself.
 func (c *Caller) isUser() bool { return c.id != nil && c.id.IsUser() }
 
-// rate returns the caller's byte rate, whose value is 0 if there is none.
-func (c *Caller) rate(name api.QuotaName) api.Quota {
+// Rates returns the caller's byte rates as they are now.
+func (c *Caller) Rates() quota.Rates {
 	if !c.isUser() {
-		return api.Quota{}
+		return quota.Rates{}
 	}
-	return c.broker.Users.Quotas().Rate(name, c.id.Name, c.Meter.ClientID)
-}
-
-// bucketOf returns the caller's byte rate in the form that selects its token bucket.
-func (c *Caller) bucketOf(q api.Quota) api.Quota {
-	if q.User != "" {
-		q.User = c.UsageKey(q.User)
-	}
-	return q
-}
-
-// takeQuota charges n bytes and returns 0, or else returns for how long the caller is over its rate.
-func (c *Caller) takeQuota(name api.QuotaName, n int) time.Duration {
-	q := c.rate(name)
-	if q.Value == 0 {
-		return 0
-	}
-	return c.broker.traffic.buckets.Take(c.bucketOf(q), c.id.Name, n)
-}
-
-func (c *Caller) countThrottled() { c.broker.traffic.users.Of(c.id.Name).Throttled.Add(1) }
-
-// Throttle returns how long the client should pause after the current request, as in Kafka's throttle_time_ms.
-func (c *Caller) Throttle(name api.QuotaName) time.Duration {
-	delay := c.takeQuota(name, 0)
-	if delay > 0 {
-		c.countThrottled()
-	}
-	return delay
-}
-
-// tryQuota charges n bytes, or returns a Throttled error.
-func (c *Caller) tryQuota(name api.QuotaName, n int) error {
-	delay := c.takeQuota(name, n)
-	if delay == 0 {
-		return nil
-	}
-	c.countThrottled()
-	q := c.rate(name)
-	err := errcode.New(errcode.Throttled, "%s has exceeded its %s of %s per second: retry in %v",
-		q.QuotaEntity, name, units.Size(q.Value), delay.Round(time.Millisecond))
-	err.RetryAfter = delay
-	return err
+	return c.broker.Traffic.Rates(c.broker.Users.Quotas(), c.id.Name, c.UsageKey(""), c.Meter.ClientID)
 }
 
 // awaitQuota waits until it can charge n bytes. It also returns nil when the server stops, which then responds to all
 // requests that have arrived.
 func (c *Caller) awaitQuota(name api.QuotaName, n int) error {
-	delay := c.takeQuota(name, n)
+	delay := c.Rates().Take(name, n)
 	if delay > 0 {
-		c.countThrottled()
+		c.Rates().CountThrottled()
 	}
 	for delay > 0 && c.broker.Limits.Stopping.Err() == nil {
 		began := time.Now()
 		c.Meter.WasThrottled = true
-		if err := cmp.Or(c.Pause(min(delay, quotaPoll)), c.checkAbandoned()); err != nil {
+		if err := cmp.Or(c.Pause(min(delay, quotaPoll)), c.CheckAbandoned()); err != nil {
 			return err
 		}
 		c.Meter.ExtendAuth(time.Since(began))
-		delay = c.takeQuota(name, n)
+		delay = c.Rates().Take(name, n)
 	}
 	return nil
 }
 
-// checkAbandoned fails if a connection that has waited for its quota is closed. The client may have retried on another
+// CheckAbandoned fails if a connection that has waited for its quota is closed. The client may have retried on another
 // connection, so its old appends would land out of order. With acks=0, however, it may disconnect right after sending.
-func (c *Caller) checkAbandoned() error {
+func (c *Caller) CheckAbandoned() error {
 	if m := c.Meter; m.WasThrottled && (m.HungUp.Load() || !m.NoResponse && m.Gone()) {
 		return errcode.New(errcode.Throttled, "the connection was closed while the client was over its quota")
 	}
@@ -149,7 +88,7 @@ func (c *Caller) Pause(d time.Duration) error {
 // calls it before it reads a large request, which would otherwise occupy memory while it waits. Further calls for the
 // same append do nothing.
 func (c *Caller) PrepayAppend(n int) error {
-	if err := c.checkAbandoned(); err != nil || n <= c.Meter.PrepaidBytes {
+	if err := c.CheckAbandoned(); err != nil || n <= c.Meter.PrepaidBytes {
 		return err
 	}
 	if err := c.awaitQuota(api.ProducerByteRate, n-c.Meter.PrepaidBytes); err != nil {
@@ -162,17 +101,9 @@ func (c *Caller) PrepayAppend(n int) error {
 // RefundAppend undoes [Caller.PrepayAppend] for an append that will not happen.
 func (c *Caller) RefundAppend() {
 	if c.isUser() && c.Meter.PrepaidBytes > 0 {
-		c.takeQuota(api.ProducerByteRate, -c.Meter.PrepaidBytes)
+		c.Rates().Take(api.ProducerByteRate, -c.Meter.PrepaidBytes)
 		c.Meter.PrepaidBytes = 0
 	}
-}
-
-// FreeStateBytes returns how much of a group's state the current request may write regardless of quotas.
-func (c *Caller) FreeStateBytes() int {
-	if c.isUser() && !c.broker.traffic.freeState.Allows(c.id.Name) {
-		return 0
-	}
-	return freeStatePerRequest
 }
 
 // PayForState waits until the caller's rate for appends allows it to write n bytes of a group's state.
@@ -181,25 +112,24 @@ func (c *Caller) PayForState(n int) error {
 		return nil
 	}
 	// Use whichever is available first, because the user's producers may keep its rate in debt.
-	for c.FreeStateBytes() == 0 && c.broker.Limits.Stopping.Err() == nil {
-		if c.takeQuota(api.ProducerByteRate, n) == 0 {
+	for c.Rates().FreeStateBytes() == 0 && c.broker.Limits.Stopping.Err() == nil {
+		if c.Rates().Take(api.ProducerByteRate, n) == 0 {
 			return nil
 		}
-		c.countThrottled()
+		c.Rates().CountThrottled()
 		if err := c.Pause(quotaJitter); err != nil {
 			return err
 		}
 	}
-	free := min(n, freeStatePerRequest)
-	c.broker.traffic.freeState.Add(c.id.Name, free)
+	free := c.Rates().TakeFreeState(n)
 	if n == free {
 		return nil
 	}
 	return c.awaitQuota(api.ProducerByteRate, n-free)
 }
 
-// payForAppend waits until the caller's rate allows an append of n bytes, and counts them.
-func (c *Caller) payForAppend(n int) error {
+// PayForAppend waits until the caller's rate allows an append of n bytes, and counts them.
+func (c *Caller) PayForAppend(n int) error {
 	if !c.isUser() {
 		return nil
 	}
@@ -207,47 +137,24 @@ func (c *Caller) payForAppend(n int) error {
 		return err
 	}
 	c.Meter.PrepaidBytes = 0
-	c.broker.traffic.users.Of(c.id.Name).BytesIn.Add(int64(n))
+	c.broker.Traffic.Users.Of(c.id.Name).BytesIn.Add(int64(n))
 	return nil
 }
 
-// ChargeAppend charges and counts an append of n bytes without waiting, or returns a Throttled error.
-func (c *Caller) ChargeAppend(n int) error {
-	if n == 0 || !c.isUser() {
-		return nil
-	}
-	if err := c.tryQuota(api.ProducerByteRate, n); err != nil {
-		return err
-	}
-	c.broker.traffic.users.Of(c.id.Name).BytesIn.Add(int64(n))
-	return nil
-}
-
-func bodyBytes(batches []Batch) (n int) {
+func BodyBytes(batches []Batch) (n int) {
 	for i := range batches {
 		n += len(batches[i].Body)
 	}
 	return n
 }
 
-// CheckReadQuota returns a Throttled error if the caller is over its rate for reads.
-func (c *Caller) CheckReadQuota() error { return c.tryQuota(api.ConsumerByteRate, 0) }
-
 // ChargeRead charges and counts a read of n bytes from a partition without waiting, or returns a Throttled error.
 func (c *Caller) ChargeRead(p PartitionRef, n int) error {
-	if err := c.tryQuota(api.ConsumerByteRate, n); err != nil {
+	if err := c.Rates().Try(api.ConsumerByteRate, n); err != nil {
 		return err
 	}
 	c.countRead(&p, n)
 	return nil
-}
-
-// ChargeReadWork counts work that a read has done, such as filtering, as n bytes against the caller's rate for reads.
-// The caller's next read is throttled until it has paid.
-func (c *Caller) ChargeReadWork(n int) {
-	if q := c.rate(api.ConsumerByteRate); q.Value != 0 {
-		c.broker.traffic.buckets.Charge(c.bucketOf(q), c.id.Name, n)
-	}
 }
 
 // countRead counts n bytes for the caller's user and for the topic of a resolved partition.
@@ -256,24 +163,24 @@ func (c *Caller) countRead(p *PartitionRef, n int) {
 		return
 	}
 	b := c.broker
-	b.traffic.readBytes.Add(uint64(n))
+	b.Traffic.ReadBytes.Add(uint64(n))
 	if c.isUser() {
-		b.traffic.users.Of(c.id.Name).BytesOut.Add(int64(n))
+		b.Traffic.Users.Of(c.id.Name).BytesOut.Add(int64(n))
 	}
-	if topic := b.topicName(p); topic != "" {
-		b.traffic.topics.Of(topic).BytesOut.Add(int64(n))
+	if topic := b.TopicName(p); topic != "" {
+		b.Traffic.Topics.Of(topic).BytesOut.Add(int64(n))
 	}
 }
 
-// topicName returns the topic of a resolved partition, or "" if it has none.
-func (b *Broker) topicName(p *PartitionRef) string {
+// TopicName returns the topic of a resolved partition, or "" if it has none.
+func (b *Broker) TopicName(p *PartitionRef) string {
 	if p.hasName || p.isWholeLog() {
 		return p.topic
 	}
 	if name, ok := b.names.cached(p.number); ok {
 		return name
 	}
-	t, _ := b.catalog.TopicOf(p.number)
+	t, _ := b.Catalog.TopicOf(p.number)
 	return t.Name
 }
 
@@ -285,7 +192,7 @@ func recordCost(rec *batch.Record) int { return batch.Size([]batch.Record{*rec},
 func (f *Fetch) throttle() error {
 	c, o := &f.caller, &f.options
 	f.withholdsRecords = false
-	rate := c.rate(api.ConsumerByteRate).Value
+	rate := c.Rates().Limit(api.ConsumerByteRate)
 	if rate == 0 || o.chargedByRecord {
 		return nil
 	}
@@ -295,9 +202,9 @@ func (f *Fetch) throttle() error {
 		// In Zue's protocol, a response without records would make the client skip them.
 		return c.awaitQuota(api.ConsumerByteRate, 0)
 	}
-	if delay := c.takeQuota(api.ConsumerByteRate, 0); delay > 0 {
+	if delay := c.Rates().Take(api.ConsumerByteRate, 0); delay > 0 {
 		interrupted := c.Pause(min(delay, ThrottlePause)) != nil // the response reports an ended authentication
-		f.withholdsRecords = interrupted || c.takeQuota(api.ConsumerByteRate, 0) > 0
+		f.withholdsRecords = interrupted || c.Rates().Take(api.ConsumerByteRate, 0) > 0
 	}
 	return nil
 }
@@ -309,7 +216,7 @@ func (f *Fetch) charge() error {
 	if f.options.chargedByRecord {
 		return nil
 	}
-	for f.recordBytes > 0 && c.takeQuota(api.ConsumerByteRate, f.recordBytes) > 0 {
+	for f.recordBytes > 0 && c.Rates().Take(api.ConsumerByteRate, f.recordBytes) > 0 {
 		if c.broker.Limits.Stopping.Err() != nil {
 			break // Read would not wait
 		}

@@ -14,7 +14,7 @@ import (
 )
 
 // Each read that finds corrupt data reports it, waits for the repair, and tries again: see
-// Caller.shouldRetryAfterRepair.
+// Caller.ShouldRetryAfterRepair.
 
 // NoTime is the timestamp that [Caller.OffsetForTime] returns if it finds no record.
 const NoTime = partition.NoTime
@@ -32,7 +32,7 @@ func (c *Caller) Record(p PartitionRef, offset uint64) (batch.Record, storage.Le
 		}
 		err = c.ChargeRead(p, RecordFraming+len(rec.Key)+len(rec.Value))
 		if err == nil || c.broker.Limits.Stopping.Err() != nil {
-			c.broker.traffic.sentRecords.Add(1)
+			c.broker.Traffic.SentRecords.Add(1)
 			return rec, lease, nil
 		}
 		// Another connection has used up the byte rate. Wait again, without holding the record.
@@ -48,7 +48,7 @@ func (c *Caller) readRecord(p *PartitionRef, offset uint64) (batch.Record, stora
 		return batch.Record{}, storage.Lease{}, err
 	}
 	rec, lease, err := c.committedReader().Record(number, offset, c.Meter.ReserveBatch)
-	if err != nil && c.shouldRetryAfterRepair(err) {
+	if err != nil && c.ShouldRetryAfterRepair(err) {
 		rec, lease, err = c.committedReader().Record(number, offset, c.Meter.ReserveBatch)
 	}
 	return rec, lease, c.broker.Error(err)
@@ -115,7 +115,7 @@ func (c *Caller) runSlowRead(read func() error) error {
 	c.downloads.releaseScanSlot = leave
 	defer c.downloads.endScan()
 	defer c.Meter.FreeBatch() // so that the request does not hold this memory while its next search waits
-	if err = read(); c.shouldRetryAfterRepair(err) {
+	if err = read(); c.ShouldRetryAfterRepair(err) {
 		err = read()
 	}
 	if errors.Is(err, context.Canceled) {
@@ -141,4 +141,20 @@ func (c *Caller) search(p *PartitionRef, ms int64) (offset uint64, at int64, err
 // cannot search for.
 func FirstTimestampFrom(t time.Time) int64 {
 	return max(t.Add(time.Millisecond-time.Nanosecond).UnixMilli(), 0)
+}
+
+// BatchTime returns the greatest timestamp of the committed batch that begins at an offset, or NoTime.
+func (b *Broker) BatchTime(partition uint32, offset uint64) int64 {
+	if offset < b.Catalog.LocalLogStart(partition) { // a download for each producer would take too long
+		return NoTime
+	}
+	// After an error there are no batches, so the result is NoTime. The zero Limit reads a single batch.
+	u, _ := b.Catalog.Usage(partition)
+	batches, lease, _ := b.partitions.Batches(nil, partition, offset, u.End, storage.Limit{})
+	defer lease.Release()
+	if len(batches) == 0 || batches[0].Offset != offset {
+		return NoTime
+	}
+	h, _ := batch.ParseHeader(batches[0].Body) // the log has verified the batch
+	return h.MaxTimestamp
 }

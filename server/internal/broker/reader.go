@@ -91,10 +91,10 @@ func (c *Caller) NewReader(topics []string, partition int) (*Reader, error) {
 		return nil, err
 	}
 	cluster := c.broker.Cluster.ID()
-	if cluster == 0 || !c.broker.catalog.FullyLoaded() {
+	if cluster == 0 || !c.broker.Catalog.FullyLoaded() {
 		return nil, errBehind
 	}
-	r := &Reader{caller: c, partition: partition, usesRemovals: c.broker.catalog.Level() >= catalog.SafeDefaultsLevel}
+	r := &Reader{caller: c, partition: partition, usesRemovals: c.broker.Catalog.Level() >= catalog.SafeDefaultsLevel}
 	for _, name := range slices.Compact(slices.Sorted(slices.Values(topics))) {
 		if err := r.addTopic(name); err != nil {
 			return nil, err
@@ -129,7 +129,7 @@ func (r *Reader) addTopic(name string) error {
 	if err := c.Meter.Take(readerTopicMemory + len(name) + count*readPositionMemory); err != nil {
 		return err
 	}
-	policy, _ := c.broker.policy(t.Partitions[0])
+	policy, _ := c.broker.Policy(t.Partitions[0])
 	r.topics = append(r.topics, readerTopic{Topic: t, compacted: policy.Compact})
 	return r.addPositions(len(r.topics)-1, 0)
 }
@@ -215,13 +215,13 @@ func (r *Reader) acceptRemovals() {
 }
 
 func (r *Reader) acceptRemoval(p *readPosition) {
-	view, _ := r.caller.broker.catalog.View(r.ref(p).number) // it is empty if the topic was just deleted
+	view, _ := r.caller.broker.Catalog.View(r.ref(p).number) // it is empty if the topic was just deleted
 	r.removedUpTo = max(r.removedUpTo, view.Removal.Index)
 }
 
 // missesRecords reports whether a partition has lost a record after the cursor since the read began.
 func (r *Reader) missesRecords(p readPosition) bool {
-	view, _ := r.caller.broker.catalog.View(r.ref(&p).number) // it is empty if the topic was just deleted
+	view, _ := r.caller.broker.Catalog.View(r.ref(&p).number) // it is empty if the topic was just deleted
 	if view.Removal.Index <= r.removedUpTo || view.Removal.GlobalEnd <= r.cursor.GlobalOffset {
 		return false
 	}
@@ -234,7 +234,7 @@ func (r *Reader) missesRecords(p readPosition) bool {
 func (r *Reader) Remaining() (before, after uint64) {
 	for i := range r.positions {
 		p := &r.positions[i]
-		b, _ := r.caller.broker.catalog.View(r.ref(p).number) // it is empty if the topic was just deleted
+		b, _ := r.caller.broker.Catalog.View(r.ref(p).number) // it is empty if the topic was just deleted
 		offset := min(max(p.offset, b.Start), b.LastStableOffset)
 		before += offset - b.Start
 		after += b.LastStableOffset - offset
@@ -335,7 +335,7 @@ func (r *Reader) seekFirst(choose func(*readPosition, Bounds) (uint64, error)) e
 // appliedEnd returns the global (log-wide) offset up to which records are reflected in the partitions' end offsets. The
 // log itself can be further ahead, because the metadata is derived from it.
 func (b *Broker) appliedEnd() uint64 {
-	if position, err := b.Log.PositionAfter(b.catalog.AppliedIndex()); err == nil {
+	if position, err := b.Log.PositionAfter(b.Catalog.AppliedIndex()); err == nil {
 		return min(position.Offset, b.Log.EndOffset())
 	}
 	return b.Log.EndOffset()
@@ -428,7 +428,7 @@ func (r *Reader) atAdvancedLogStart(p readPosition) bool {
 	if r.topics[p.topic].compacted {
 		return false
 	}
-	bounds, _ := r.caller.broker.catalog.View(r.ref(&p).number) // it is empty if the topic was just deleted
+	bounds, _ := r.caller.broker.Catalog.View(r.ref(&p).number) // it is empty if the topic was just deleted
 	return bounds.Start > 0 && p.offset <= bounds.Start
 }
 
@@ -595,7 +595,7 @@ func (r *Reader) visitBatch(p *readPosition, b *storage.PartitionBatch, visit Vi
 func (r *Reader) globalOffset(
 	committed partition.Reader, number uint32, offset uint64,
 ) (global uint64, stored bool, err error) {
-	if global, stored, err = committed.GlobalOffset(number, offset); r.caller.shouldRetryAfterRepair(err) {
+	if global, stored, err = committed.GlobalOffset(number, offset); r.caller.ShouldRetryAfterRepair(err) {
 		return committed.GlobalOffset(number, offset)
 	}
 	return global, stored, err

@@ -60,7 +60,7 @@ func (r *Reader) mergeBackward(candidates []lastRecord, deadline time.Time, visi
 		newest := candidates[len(candidates)-1]
 		candidates = candidates[:len(candidates)-1]
 		more, err := r.visitBackward(newest, visit)
-		if r.caller.shouldRetryAfterRepair(err) {
+		if r.caller.ShouldRetryAfterRepair(err) {
 			more, err = r.visitBackward(newest, visit)
 		}
 		if err != nil {
@@ -92,7 +92,7 @@ func (r *Reader) backward() partition.Reader {
 func (r *Reader) findLast(p *readPosition) (last lastRecord, found bool, err error) {
 	number := r.ref(p).number
 	for {
-		bounds, err := r.caller.broker.catalog.View(number)
+		bounds, err := r.caller.broker.Catalog.View(number)
 		if err != nil {
 			return last, false, err
 		}
@@ -120,7 +120,7 @@ func (r *Reader) visitBackward(start lastRecord, visit Visit) (more bool, err er
 	ref := r.ref(start.position)
 	b, hidden, lease, err := r.batchAt(ref.number, start.offset)
 	defer lease.Release()
-	usage, usageErr := c.broker.catalog.Usage(ref.number)
+	usage, usageErr := c.broker.Catalog.Usage(ref.number)
 	if err := cmp.Or(err, usageErr); err != nil {
 		return true, err
 	}
@@ -144,7 +144,7 @@ func (r *Reader) visitBackward(start lastRecord, visit Visit) (more bool, err er
 			return false
 		}
 		moveTo(rec.Offset)
-		c.broker.traffic.sentRecords.Add(1)
+		c.broker.Traffic.SentRecords.Add(1)
 		return visit(ref.topic, int(ref.index), rec)
 	})
 	if more {

@@ -3,29 +3,12 @@ package broker
 import (
 	"slices"
 
-	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/server/internal/cluster"
 )
 
 // All voters store every partition, but Kafka's clients are told of only as many replicas as they have asked for.
 // docs/internals/replication-factor.md has the design.
-
-// ReplicationFactorOf returns the number of replicas that a Kafka client has asked for in a topic, or 0. It checks no
-// permission.
-func (c *Caller) ReplicationFactorOf(topic string) int {
-	t, exists := c.broker.catalog.Lookup(topic)
-	if !exists {
-		return 0
-	}
-	policy, _ := c.broker.policy(t.Partitions[0])
-	return int(policy.ReplicationFactor)
-}
-
-// StoresReplicationFactors reports whether the cluster's format level allows [Change.ReplicationFactor].
-func (c *Caller) StoresReplicationFactors() bool {
-	return c.broker.catalog.Level() >= catalog.SafeDefaultsLevel
-}
 
 // Replicas chooses up to factor of the voters h for a partition, beginning with its leader. It prefers those that are
 // fit, and then those in racks that have no replica yet. Marking other voters as unfit never removes a fit one from the
@@ -57,15 +40,16 @@ func (h Homes) Replicas(partition uint32, leader uint16, factor int) (chosen Hom
 
 // isListed returns a function that reports whether a consumer that takes this node for a partition's leader also knows
 // another node as its replica. Java's consumer reads from no other nodes, and would get no records at all.
-func (c *Caller) isListed(partition uint32) func(node uint16) bool {
-	policy, _ := c.broker.policy(partition)
+func (f *Fetch) isListed(partition uint32) func(node uint16) bool {
+	c := &f.caller
+	policy, _ := c.broker.Policy(partition)
 	factor := int(policy.ReplicationFactor)
 	if factor == 0 {
 		return func(uint16) bool { return true }
 	}
 	// The consumer's metadata may come from a node that takes other voters for unfit. It still lists the remaining ones
 	// of this choice, for which all count as fit.
-	voters := slices.Clone(c.Homes())
+	voters := slices.Clone(f.options.Redirector.Voters.Homes())
 	for i := range voters {
 		voters[i].Fit = true
 	}
@@ -78,8 +62,8 @@ func (c *Caller) isListed(partition uint32) func(node uint16) bool {
 // replicaFor returns the one of the candidates that serves a partition, or false if the partition lists none of them.
 // The partitions of a topic usually have consecutive numbers, so they are divided evenly. All consumers of a partition
 // get the same replica, and so share its cache.
-func (c *Caller) replicaFor(partition uint32, candidates []cluster.ReadReplica) (core.NodeID, bool) {
-	isListed := c.isListed(partition)
+func (f *Fetch) replicaFor(partition uint32, candidates []cluster.ReadReplica) (core.NodeID, bool) {
+	isListed := f.isListed(partition)
 	listed := slices.DeleteFunc(slices.Clone(candidates), func(n cluster.ReadReplica) bool { return !isListed(uint16(n.Node)) })
 	if len(listed) == 0 {
 		return 0, false

@@ -7,10 +7,16 @@ import (
 	"github.com/zue-log/zue/internal/schema"
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/server/internal/errcode"
-	"github.com/zue-log/zue/server/internal/registry"
+	"github.com/zue-log/zue/server/internal/outage"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 )
+
+// Schemas is the schema registry, as far as appends need it.
+type Schemas interface {
+	// CheckID returns an error of kind UnknownSchema unless a subject has the schema with an id.
+	CheckID(ctx context.Context, id int32, subject string) error
+}
 
 // schemaValidator checks that the keys or values for a topic carry the id of a schema of the topic's subject. Like
 // Confluent's brokers, it does not decode them. It remembers its results, so it must serve only one append.
@@ -86,19 +92,15 @@ func (v *schemaValidator) check(part string, data []byte, passed map[int32]bool)
 // checkID returns an error unless a subject has the schema with an id.
 func (v *schemaValidator) checkID(id int32, subject string) error {
 	b := v.broker
-	find := func(s *registry.State) error {
-		_, err := s.Uses(id, subject)
-		return err
-	}
-	if err := b.schemas.View(b.Limits.Aborted, find); err == nil || v.caughtUp {
+	if err := b.Schemas.CheckID(b.Limits.Aborted, id, subject); err == nil || v.caughtUp {
 		return err
 	}
 	// Producers do not retry a refused batch, and a new or a deposed leader may be missing the schema.
-	ctx, cancel := context.WithTimeout(b.Limits.Stopping, leaderlessAfter)
+	ctx, cancel := context.WithTimeout(b.Limits.Stopping, outage.LeaderlessAfter)
 	defer cancel()
-	if _, err := b.readIndex(ctx); err != nil {
+	if _, err := b.ReadIndex(ctx); err != nil {
 		return err
 	}
 	v.caughtUp = true
-	return b.schemas.View(b.Limits.Aborted, find)
+	return b.Schemas.CheckID(b.Limits.Aborted, id, subject)
 }

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/zue-log/zue/server/internal/audit"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/groups"
@@ -15,14 +16,14 @@ import (
 // audited is like [broker.Caller.Audited]. If the audit record cannot be written, it returns an error that Kafka's
 // clients expect from a coordinator, unless their retries would only hide the reason.
 func (c *Coordinator) audited(
-	caller *broker.Caller, kind broker.ChangeKind, events []broker.Event, change func() error,
+	caller *broker.Caller, kind audit.ChangeKind, events []audit.Event, change func() error,
 ) error {
 	began := false
 	err := caller.Audited(kind, events, func() error {
 		began = true
 		return change()
 	})
-	lasting := kind != broker.Routine && (errors.Is(err, errcode.QuotaExceeded) || errors.Is(err, errcode.DiskFull))
+	lasting := kind != audit.Routine && (errors.Is(err, errcode.QuotaExceeded) || errors.Is(err, errcode.DiskFull))
 	if !began && !lasting {
 		return c.groupError(err)
 	}
@@ -30,7 +31,7 @@ func (c *Coordinator) audited(
 }
 
 // offsetsSet describes a reset to those of the offsets that are valid. It returns no event if none is.
-func offsetsSet(group string, offsets []Offset) []broker.Event {
+func offsetsSet(group string, offsets []Offset) []audit.Event {
 	byTopic := map[string]map[int32]int64{}
 	for i := range offsets {
 		o := &offsets[i]
@@ -45,11 +46,11 @@ func offsetsSet(group string, offsets []Offset) []broker.Event {
 	if len(byTopic) == 0 {
 		return nil
 	}
-	return broker.Events("offsets set", "group", group, "offsets", byTopic)
+	return audit.Events("offsets set", "group", group, "offsets", byTopic)
 }
 
 // membersRemoved describes the removal of those of the members that the group has. It returns no event if it has none.
-func (c *Coordinator) membersRemoved(group string, members []groups.Sender) []broker.Event {
+func (c *Coordinator) membersRemoved(group string, members []groups.Sender) []audit.Event {
 	name := func(id string, instance *string) string { return *cmp.Or(instance, &id) }
 	named := map[string]bool{}
 	for _, s := range members {
@@ -65,7 +66,7 @@ func (c *Coordinator) membersRemoved(group string, members []groups.Sender) []br
 	if len(found) == 0 {
 		return nil
 	}
-	return broker.Events("members removed",
+	return audit.Events("members removed",
 		"group", group, "count", len(found), "members", errcode.Shorten(strings.Join(found, " ")))
 }
 

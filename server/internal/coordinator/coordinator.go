@@ -113,7 +113,6 @@ func New(b *broker.Broker, node Node, o Options) *Coordinator {
 	c.handleQueues()
 	c.handleFailedJobs()
 	c.handleTransactions()
-	b.HandleStubs(c.Append)
 	c.scheduler.Go(&c.tasks, c.maintain)
 	c.scheduler.Go(&c.tasks, c.writeDeadLetters)
 	c.scheduler.Go(&c.tasks, c.watchDrops)

@@ -8,6 +8,7 @@ import (
 
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/replication/statelog"
+	"github.com/zue-log/zue/server/internal/audit"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/groups"
@@ -178,11 +179,11 @@ func (c *Coordinator) Leave(caller *broker.Caller, group string, members []group
 	}
 	// A consumer that leaves sends its own member id. Tools name several members, or only an instance id.
 	byTool := len(members) > 1 || len(members) == 1 && members[0].ID == ""
-	var events []broker.Event
+	var events []audit.Event
 	if byTool && caller.Auditing() && caller.MayUseGroup(api.PermissionRead, group) {
 		events = c.membersRemoved(group, members)
 	}
-	err = c.audited(caller, broker.Routine, events, func() error {
+	err = c.audited(caller, audit.Routine, events, func() error {
 		err := c.write(caller, api.PermissionRead, group, leave)
 		if len(events) > 0 && !slices.Contains(refused, nil) {
 			events[0].Err = cmp.Or(refused...)

@@ -11,6 +11,7 @@ import (
 
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/replication/statelog"
+	"github.com/zue-log/zue/server/internal/audit"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/groups"
@@ -66,12 +67,12 @@ func isNodeError(err error) bool {
 func (c *Coordinator) Commit(
 	caller *broker.Caller, group string, r groups.CommitRequest, offsets []Offset, repeated bool,
 ) error {
-	return c.commitAs(broker.Routine, caller, group, r, offsets, repeated)
+	return c.commitAs(audit.Routine, caller, group, r, offsets, repeated)
 }
 
 // commitAs is like Commit. If the commit looks like a reset, the audit log treats it as this kind of change.
 func (c *Coordinator) commitAs(
-	kind broker.ChangeKind, caller *broker.Caller,
+	kind audit.ChangeKind, caller *broker.Caller,
 	group string, r groups.CommitRequest, offsets []Offset, repeated bool,
 ) error {
 	reset := false
@@ -184,7 +185,7 @@ func (c *Coordinator) admitCommit(caller *broker.Caller, group string, r *groups
 	if err != nil {
 		return err
 	}
-	if !caller.Administrator() && size > caller.FreeStateBytes() && c.broker.DiskTight() {
+	if !caller.Administrator() && size > caller.Rates().FreeStateBytes() && c.broker.DiskTight() {
 		return errcode.New(errcode.CoordinatorUnavailable,
 			"the disk is too full for an offset commit of %d bytes: retry later, or commit fewer offsets", size)
 	}
@@ -279,7 +280,7 @@ func (c *Coordinator) Delete(caller *broker.Caller, group string) error {
 	if err != nil {
 		return err
 	}
-	err = c.audited(caller, broker.Ordinary, broker.Events("group deleted", "group", group), func() error {
+	err = c.audited(caller, audit.Ordinary, audit.Events("group deleted", "group", group), func() error {
 		if isShareGroup {
 			return c.deleteShareGroup(caller, group)
 		}
@@ -359,13 +360,13 @@ func (c *Coordinator) DeleteOffsets(caller *broker.Caller, group string, offsets
 	for _, p := range partitions {
 		byTopic[p.Topic] = append(byTopic[p.Topic], p.Index)
 	}
-	var events []broker.Event
+	var events []audit.Event
 	topics := slices.Sorted(maps.Keys(byTopic))
 	for _, topic := range topics {
 		events = append(events,
-			broker.Events("offsets deleted", "group", group, "topic", topic, "partitions", byTopic[topic])...)
+			audit.Events("offsets deleted", "group", group, "topic", topic, "partitions", byTopic[topic])...)
 	}
-	return c.audited(caller, broker.Ordinary, events, func() error {
+	return c.audited(caller, audit.Ordinary, events, func() error {
 		err := c.deleteOffsets(caller, group, partitions, offsets)
 		for _, o := range offsets {
 			if errors.Is(o.Err, errcode.Subscribed) {

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/zue-log/zue/net/api"
+	"github.com/zue-log/zue/server/internal/audit"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/groups"
@@ -55,7 +56,7 @@ func (c *Coordinator) resetGroup(caller *broker.Caller, r api.Reset) (result api
 		// A commit by a non-member succeeds only if the group has no members.
 		byNonMember := groups.CommitRequest{Sender: groups.Sender{Generation: -1}}
 		const repeated = false // so the commit always appears in the audit log
-		err = c.commitAs(broker.Ordinary, caller, r.Group, byNonMember, offsets, repeated)
+		err = c.commitAs(audit.Ordinary, caller, r.Group, byNonMember, offsets, repeated)
 	}
 	if err == nil && !r.DryRun {
 		c.recentLags.restartTrend(r.Group)

@@ -8,7 +8,9 @@ import (
 	"time"
 
 	"github.com/zue-log/zue/net/api"
+	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/statelog"
+	"github.com/zue-log/zue/server/internal/audit"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/groups"
@@ -31,7 +33,7 @@ func (c *Coordinator) settings(caller *broker.Caller, g api.GroupName) (all api.
 		for _, s := range m.Settings(g.Group) {
 			all.Settings = append(all.Settings, api.GroupSetting{
 				Name: s.Name, Value: s.Value, Default: s.Default, Doc: s.Doc, Type: s.Type, Overridden: s.Overridden,
-				Unit: broker.UnitOf(s.Name),
+				Unit: catalog.UnitOf(s.Name),
 			})
 		}
 		return nil
@@ -80,7 +82,7 @@ func (c *Coordinator) configure(caller *broker.Caller, s api.GroupChange) (struc
 		}
 	}
 	attrs := []any{"group", s.Group, "settings", strings.Join(described, " "), "replace", s.Replace}
-	if err := c.audited(caller, broker.Ordinary, broker.Events("group altered", attrs...), write); err != nil {
+	if err := c.audited(caller, audit.Ordinary, audit.Events("group altered", attrs...), write); err != nil {
 		return struct{}{}, err
 	}
 	c.broker.LogChange(caller.Requester(), nil, "group altered", attrs...)

@@ -175,7 +175,7 @@ func (o *deadLetterBuilder) finish() (all []share.DeadLetters, refused error) {
 		b.Checksum = batch.Checksum(b.Body)
 		err := o.writer.CheckBatch(&b)
 		if err == nil {
-			err = o.writer.ChargeAppend(len(b.Body))
+			err = o.writer.Rates().ChargeAppend(len(b.Body))
 		}
 		if err != nil {
 			refused = cmp.Or(refused, err)

@@ -8,6 +8,7 @@ import (
 
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/replication/statelog"
+	"github.com/zue-log/zue/server/internal/audit"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/groups"
@@ -184,8 +185,8 @@ func (c *Coordinator) redrive(caller *broker.Caller, query api.JobQuery) (api.Fa
 		c.options.Observer.Redriven(partition, moved)
 		return change, moved
 	}
-	events := broker.Events("jobs redriven", "group", query.Group, "topic", query.Topic)
-	err = caller.Audited(broker.Ordinary, events, func() (err error) {
+	events := audit.Events("jobs redriven", "group", query.Group, "topic", query.Topic)
+	err = caller.Audited(audit.Ordinary, events, func() (err error) {
 		result.Jobs, err = c.changeFailures(queues, redriveQueue)
 		return err
 	})
@@ -204,8 +205,8 @@ func (c *Coordinator) forgetJobs(caller *broker.Caller, query api.JobsToForget) 
 		return m.ForgetFailures(query.Group, partition, query.DeadLettered)
 	}
 	var jobs api.JobList
-	events := broker.Events("failed jobs forgotten", "group", query.Group, "topic", query.Topic)
-	err = caller.Audited(broker.Ordinary, events, func() (err error) {
+	events := audit.Events("failed jobs forgotten", "group", query.Group, "topic", query.Topic)
+	err = caller.Audited(audit.Ordinary, events, func() (err error) {
 		jobs, err = c.changeFailures(queues, forget)
 		return err
 	})

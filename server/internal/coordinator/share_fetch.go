@@ -226,7 +226,7 @@ func (f *shareFetch) resolve() error {
 	if f.MaxRecords <= 0 || f.MaxBytes <= 0 {
 		return nil
 	}
-	if err := f.caller.CheckReadQuota(); err != nil {
+	if err := f.caller.Rates().CheckRead(); err != nil {
 		if f.Holder.IsHTTPWorker {
 			return err
 		}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/replication/statelog"
+	"github.com/zue-log/zue/server/internal/audit"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/groups"
@@ -162,7 +163,7 @@ func (c *Coordinator) MoveQueues(caller *broker.Caller, group string, offsets []
 		}
 	}
 	move := func() error { return c.moveQueues(caller, group, positions) }
-	if err := c.audited(caller, broker.Ordinary, offsetsSet(group, offsets), move); err != nil {
+	if err := c.audited(caller, audit.Ordinary, offsetsSet(group, offsets), move); err != nil {
 		return err
 	}
 	describe := func(o *Offset) string { return fmt.Sprint(o.name(), ":", o.Next) }
@@ -233,11 +234,11 @@ func (c *Coordinator) RemoveQueues(caller *broker.Caller, group string, topics [
 			names = append(names, r.Name)
 		}
 	}
-	var events []broker.Event
+	var events []audit.Event
 	for _, name := range slices.Compact(slices.Sorted(slices.Values(names))) {
-		events = append(events, broker.Events("offsets deleted", "group", group, "topic", name)...)
+		events = append(events, audit.Events("offsets deleted", "group", group, "topic", name)...)
 	}
-	err = c.audited(caller, broker.Ordinary, events, func() error { return c.removeQueues(caller, group, topics) })
+	err = c.audited(caller, audit.Ordinary, events, func() error { return c.removeQueues(caller, group, topics) })
 	if err == nil && count > 0 {
 		c.broker.LogChange(caller.Requester(), nil, "offsets deleted", "group", group, "count", count)
 	}

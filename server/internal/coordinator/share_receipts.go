@@ -313,7 +313,7 @@ func (c *Coordinator) acknowledge(caller *broker.Caller, a Acknowledgement) (res
 	if err := c.beginShareRequest(caller, a.Group); err != nil {
 		return result, err
 	}
-	if err := caller.ChargeAppend(a.appendBytes()); err != nil {
+	if err := caller.Rates().ChargeAppend(a.appendBytes()); err != nil {
 		return result, err
 	}
 	defer caller.ReleaseStorage()

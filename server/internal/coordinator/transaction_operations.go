@@ -8,6 +8,7 @@ import (
 
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/server/internal/audit"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/txn"
@@ -86,6 +87,6 @@ func (c *Coordinator) abortTransaction(caller *broker.Caller, t api.Transactiona
 			"that transaction of %.250q has ended, and its producer has begun another one", t.ID)
 	}
 	const timeout = time.Millisecond // the new producer begins no transaction, and each server allows this timeout
-	_, err = c.initTransactionsAs(broker.Cleanup, caller, txn.Request{ID: t.ID, Producer: txn.NoProducer}, timeout)
+	_, err = c.initTransactionsAs(audit.Cleanup, caller, txn.Request{ID: t.ID, Producer: txn.NoProducer}, timeout)
 	return none, err
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/replication/planted"
 	"github.com/zue-log/zue/replication/statelog"
+	"github.com/zue-log/zue/server/internal/audit"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/groups"
@@ -28,13 +29,13 @@ const loggedAge = time.Second
 func (c *Coordinator) InitTransactions(
 	caller *broker.Caller, r txn.Request, timeout time.Duration,
 ) (txn.Producer, error) {
-	return c.initTransactionsAs(broker.Routine, caller, r, timeout)
+	return c.initTransactionsAs(audit.Routine, caller, r, timeout)
 }
 
 // initTransactionsAs is like InitTransactions. The audit log treats the abort of another producer's transaction as this
 // kind of change.
 func (c *Coordinator) initTransactionsAs(
-	kind broker.ChangeKind, caller *broker.Caller, r txn.Request, timeout time.Duration,
+	kind audit.ChangeKind, caller *broker.Caller, r txn.Request, timeout time.Duration,
 ) (txn.Producer, error) {
 	halfSpecified := (r.Producer.ID == -1) != (r.Producer.Epoch == -1) // a request must have both or neither
 	switch err := caller.CheckTransactionalID(api.PermissionWrite, r.ID); {
@@ -50,9 +51,9 @@ func (c *Coordinator) initTransactionsAs(
 		before, _ = m.Transaction(now, r.ID)
 		return m.Init(now, r, timeout, caller.Meter.Owner())
 	}
-	var events []broker.Event
+	var events []audit.Event
 	if caller.Auditing() && r.Producer == txn.NoProducer && c.mayBeOpen(r.ID) {
-		events = broker.Events("transaction aborted", "transactional_id", r.ID)
+		events = audit.Events("transaction aborted", "transactional_id", r.ID)
 	}
 	next := txn.NoProducer
 	err := c.audited(caller, kind, events, func() (err error) {

@@ -14,6 +14,7 @@ import (
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/conn"
+	"github.com/zue-log/zue/server/internal/direct"
 	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/storage/batch"
 )
@@ -73,7 +74,7 @@ func produce(s *session, request kmsg.Request) error {
 		if err := s.caller.PrepayAppend(len(s.frame)); err != nil {
 			return err
 		}
-		inFlight.throttle = s.caller.Throttle(api.ProducerByteRate)
+		inFlight.throttle = s.caller.Rates().Throttle(api.ProducerByteRate)
 	}
 	// On a follower, remember who the leader is, so that the response can redirect the client (KIP-951).
 	if r.Version >= 10 && !s.caller.Leads() {
@@ -90,12 +91,11 @@ func produce(s *session, request kmsg.Request) error {
 		transaction = &broker.Transaction{ID: orEmpty(r.TransactionID), V2: r.Version >= 12} // V2 is KIP-890
 	}
 	inFlight.batches = batches
-	inFlight.ordinary = len(batches) - s.caller.MoveDirectLast(batches)
-	ordinary, direct := batches[:inFlight.ordinary], batches[inFlight.ordinary:]
+	inFlight.ordinary = len(batches) - s.options.Direct.MoveLast(&s.caller, batches)
+	ordinary, toBucket := batches[:inFlight.ordinary], batches[inFlight.ordinary:]
 
 	appendReq := &inFlight.append
-	// Behave like Kafka: each partition succeeds or fails on its own, and sloppy batch headers are corrected.
-	appendReq.Independent, appendReq.Lenient = true, true
+	appendReq.Kind = broker.Produce
 	appendReq.Batches = ordinary
 	appendReq.Done = inFlight.slot.Complete
 	for i := range r.Topics {
@@ -104,11 +104,11 @@ func produce(s *session, request kmsg.Request) error {
 
 	// Reserve the response's position in the connection's queue. Direct topics have their own budget.
 	heldBytes := len(s.frame)
-	if len(ordinary) > 0 || len(direct) == 0 {
+	if len(ordinary) > 0 || len(toBucket) == 0 {
 		heldBytes += len(ordinary)*broker.AppendOverhead + appendReq.ResponseBytes
 	}
-	for i := range direct {
-		heldBytes -= len(direct[i].Body)
+	for i := range toBucket {
+		heldBytes -= len(toBucket[i].Body)
 	}
 	onlyAppendInFlight := s.Defer(&inFlight.slot, inFlight, heldBytes)
 	// These two hints tell the broker whether to wait for more batches to write together.
@@ -117,15 +117,15 @@ func produce(s *session, request kmsg.Request) error {
 
 	s.growReadBuffer()
 	var directErr error
-	if len(direct) > 0 || s.direct.IsWaiting() {
+	if len(toBucket) > 0 || s.direct.IsWaiting() {
 		appendReq.Done = afterSecondCall(inFlight.slot.Complete)
 		directErr = s.appendDirect(transaction, &broker.Append{
-			Batches: direct, Independent: true, Lenient: true, Done: appendReq.Done,
-			ResponseBytes: len(ordinary)*broker.DirectBatchMemory + appendReq.ResponseBytes,
+			Kind: broker.Produce, Batches: toBucket, Done: appendReq.Done,
+			ResponseBytes: len(ordinary)*direct.BatchMemory + appendReq.ResponseBytes,
 		})
 	}
 	switch {
-	case len(direct) > 0 && len(ordinary) == 0:
+	case len(toBucket) > 0 && len(ordinary) == 0:
 		appendReq.Done()
 	case transactional:
 		s.options.Coordinator.Append(&s.caller, *transaction, appendReq)
@@ -148,7 +148,7 @@ func (s *session) checkNothingRefused() error {
 // appendDirect starts the append of a request's batches for direct topics.
 func (s *session) appendDirect(t *broker.Transaction, a *broker.Append) error {
 	if s.direct == nil {
-		s.direct = s.caller.NewDirectWriter(s.HangUp)
+		s.direct = s.options.Direct.NewWriter(s.HangUp)
 	}
 	return s.direct.Append(&s.caller, s.clientID, t, a)
 }

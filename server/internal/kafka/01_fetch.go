@@ -142,7 +142,7 @@ func (s *session) finishLongPoll() error {
 	}
 	fetched := encoder.Response
 	encoder.epoch = s.caller.Epoch()
-	encoder.throttle = s.caller.Throttle(api.ConsumerByteRate)
+	encoder.throttle = s.caller.Rates().Throttle(api.ConsumerByteRate)
 	for i := range fetched {
 		fetched[i].Err = cmp.Or(fetchErr, fetched[i].Err)
 	}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/server/internal/admin"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/limit"
@@ -145,8 +146,8 @@ func (s *session) findByName(r *kmsg.MetadataRequest) (found []foundTopic) {
 	var creationErrs map[string]error
 	clientAllowsCreation := r.Version < 4 || r.AllowAutoTopicCreation
 	// Create nothing while the server is still creating the topics that are configured for its startup.
-	if s.options.AutoCreate && !s.caller.SettingUp() && clientAllowsCreation {
-		creationErrs = autoCreate(&s.caller, names, s.options.DefaultPartitions)
+	if s.options.AutoCreate && !s.options.Topics.SettingUp() && clientAllowsCreation {
+		creationErrs = s.autoCreate(names)
 	}
 	for _, name := range names {
 		t, err := lookUpTopic(&s.caller, name)
@@ -229,7 +230,7 @@ func (cluster *placement) describeTopic(f foundTopic) kmsg.MetadataResponseTopic
 	t.TopicID = f.id
 	t.IsInternal = wire.ReservedTopic(orEmpty(f.name)) && !errors.Is(f.err, errcode.TopicForbidden)
 	t.Partitions = make([]kmsg.MetadataResponseTopicPartition, len(f.partitions))
-	factor := cluster.limitFactor(cluster.session.caller.ReplicationFactorOf(orEmpty(f.name)))
+	factor := cluster.limitFactor(cluster.session.options.Topics.ReplicationFactorOf(orEmpty(f.name)))
 	for i := range t.Partitions {
 		p, nodes := &t.Partitions[i], cluster.nodesOf(f.partitions[i], factor)
 		p.ErrorCode = errorCode(cluster.leaderErr)
@@ -243,21 +244,22 @@ func (cluster *placement) describeTopic(f foundTopic) kmsg.MetadataResponseTopic
 
 // autoCreate creates those of the named topics that do not exist, if the user is allowed to. It returns, by topic name,
 // the error to report if a topic is still missing afterwards.
-func autoCreate(c *broker.Caller, names []string, partitions int) map[string]error {
-	var changes []broker.Change
+func (s *session) autoCreate(names []string) map[string]error {
+	c, partitions := &s.caller, s.options.DefaultPartitions
+	var changes []admin.Change
 	for _, name := range names {
 		_, err := c.Topic(name)
 		if errors.Is(err, errcode.UnknownTopic) && !wire.ReservedTopic(name) && len(changes) < api.MaxTopics {
 			changes = append(changes,
-				broker.Change{Op: api.CreateTopic, Name: name, Partitions: uint32(partitions), Automatic: true})
+				admin.Change{Op: api.CreateTopic, Name: name, Partitions: uint32(partitions), Automatic: true})
 		}
 	}
 	const dryRun = false
-	requestErr := c.ChangeTopics(changes, dryRun)
+	requestErr := s.options.Topics.Change(c, changes, dryRun)
 	errByTopic := map[string]error{}
 	// __consumer_offsets is normally created for the first group, but lag monitors ask for it earlier.
 	wantsOffsets := slices.Contains(names, wire.OffsetsTopic) && c.Allows(api.PermissionDescribe, wire.OffsetsTopic)
-	if wantsOffsets && c.CreateOffsetsTopic() != nil {
+	if wantsOffsets && s.options.Topics.CreateOffsetsTopic(c) != nil {
 		errByTopic[wire.OffsetsTopic] = kerr.LeaderNotAvailable
 	}
 	for _, ch := range changes {

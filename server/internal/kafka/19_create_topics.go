@@ -12,6 +12,7 @@ import (
 
 	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/net/api"
+	"github.com/zue-log/zue/server/internal/admin"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/errcode"
 )
@@ -43,7 +44,7 @@ const createdMemory = 5 << 10
 func createTopics(s *session, r *kmsg.CreateTopicsRequest, resp *kmsg.CreateTopicsResponse) error {
 	topics, repeated := deduplicate(r.Topics, func(t *kmsg.CreateTopicsRequestTopic) string { return t.Topic })
 	cluster := s.clusterView()
-	changes := make([]broker.Change, len(topics))
+	changes := make([]admin.Change, len(topics))
 	if r.Version >= 5 {
 		// Count the response against the memory limit.
 		if err := s.Meter.Take(min(len(topics), api.MaxTopics) * createdMemory); err != nil {
@@ -55,13 +56,13 @@ func createTopics(s *session, r *kmsg.CreateTopicsRequest, resp *kmsg.CreateTopi
 		if repeated[in.Topic] {
 			changes[i].Err = errRepeated
 		}
-		if !s.caller.StoresReplicationFactors() {
+		if !s.options.Topics.StoresReplicationFactors() {
 			changes[i].ReplicationFactor = 0
 		}
 	}
-	_ = s.caller.ChangeTopics(changes, r.ValidateOnly) // errors are stored in each change
-	defaults := s.caller.DefaultSettings()
-	slices.SortFunc(defaults, func(x, y broker.Setting) int { return strings.Compare(x.Name, y.Name) })
+	_ = s.options.Topics.Change(&s.caller, changes, r.ValidateOnly) // errors are stored in each change
+	defaults := s.options.Topics.Settings(&s.caller).Defaults()
+	slices.SortFunc(defaults, func(x, y admin.Setting) int { return strings.Compare(x.Name, y.Name) })
 	for i := range changes {
 		c := &changes[i]
 		out := kmsg.NewCreateTopicsResponseTopic()
@@ -86,15 +87,15 @@ func createTopics(s *session, r *kmsg.CreateTopicsRequest, resp *kmsg.CreateTopi
 	return nil
 }
 
-// topicCreation converts one topic of a CreateTopics request to a [broker.Change]. It stores a validation error in the
+// topicCreation converts one topic of a CreateTopics request to a [admin.Change]. It stores a validation error in the
 // change's Err or ProtocolErr. A ProtocolErr is reported only if the topic's name and settings are valid, which matches
 // the order of Kafka's checks.
-func (cluster *clusterView) topicCreation(in *kmsg.CreateTopicsRequestTopic, defaultPartitions int) broker.Change {
+func (cluster *clusterView) topicCreation(in *kmsg.CreateTopicsRequestTopic, defaultPartitions int) admin.Change {
 	const useDefault = -1
 	partitions, factor := int(in.NumPartitions), int(in.ReplicationFactor)
 	validPartitions := partitions > 0 || partitions == useDefault
 	validFactor := factor > 0 || factor == useDefault
-	c := broker.Change{Op: api.CreateTopic, Name: in.Topic}
+	c := admin.Change{Op: api.CreateTopic, Name: in.Topic}
 	switch {
 	case len(in.ReplicaAssignment) > 0:
 		partitions = len(in.ReplicaAssignment)
@@ -126,7 +127,7 @@ func (cluster *clusterView) topicCreation(in *kmsg.CreateTopicsRequestTopic, def
 			c.Settings[at].Value = *setting.Value
 		default:
 			positions[setting.Name] = len(c.Settings)
-			c.Settings = append(c.Settings, broker.SettingChange{Name: setting.Name, Value: *setting.Value})
+			c.Settings = append(c.Settings, admin.SettingChange{Name: setting.Name, Value: *setting.Value})
 		}
 	}
 	return c
@@ -176,13 +177,13 @@ func (s *session) createdID(name string, dryRun bool) (id broker.TopicID) {
 // createdConfigs returns all settings of a new topic for a CreateTopics response: the defaults, with the client's
 // overrides applied. As in Kafka, overrides are echoed exactly as the client wrote them.
 func createdConfigs(
-	defaults []broker.Setting, overrides []broker.SettingChange,
+	defaults []admin.Setting, overrides []admin.SettingChange,
 ) []kmsg.CreateTopicsResponseTopicConfig {
 	configs := make([]kmsg.CreateTopicsResponseTopicConfig, len(defaults))
 	for i := range defaults {
 		d := &defaults[i]
 		configs[i] = kmsg.CreateTopicsResponseTopicConfig{Name: d.Name, Value: &d.Value, Source: int8(defaultSource(d))}
-		if at := slices.IndexFunc(overrides, func(c broker.SettingChange) bool { return c.Name == d.Name }); at >= 0 {
+		if at := slices.IndexFunc(overrides, func(c admin.SettingChange) bool { return c.Name == d.Name }); at >= 0 {
 			configs[i].Value, configs[i].Source = &overrides[at].Value, int8(kmsg.ConfigSourceDynamicTopicConfig)
 		}
 	}

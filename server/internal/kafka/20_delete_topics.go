@@ -4,6 +4,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/zue-log/zue/net/api"
+	"github.com/zue-log/zue/server/internal/admin"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/errcode"
 )
@@ -49,7 +50,7 @@ func deleteTopics(s *session, r *kmsg.DeleteTopicsRequest, resp *kmsg.DeleteTopi
 	s.catchUp()
 	changes, responses := s.deletions(all)
 	const dryRun = false
-	_ = s.caller.ChangeTopics(changes, dryRun) // errors are stored in each change
+	_ = s.options.Topics.Change(&s.caller, changes, dryRun) // errors are stored in each change
 	for i := range changes {
 		responses[i].ErrorCode, responses[i].ErrorMessage = changeError(changes[i].Err)
 	}
@@ -61,14 +62,14 @@ var errNameOrID = errcode.New(errcode.InvalidRequest, "a topic to delete must ha
 
 // deletions returns two parallel slices with an element for each distinct topic in all: the change that deletes the
 // topic, and its part of the response. The caller fills in the error codes after applying the changes.
-func (s *session) deletions(all []deletedTopic) (changes []broker.Change, responses []kmsg.DeleteTopicsResponseTopic) {
+func (s *session) deletions(all []deletedTopic) (changes []admin.Change, responses []kmsg.DeleteTopicsResponseTopic) {
 	topics, repeated := deduplicate(all, func(t *deletedTopic) deletedTopic { return *t })
 	inRequest := func(t deletedTopic) bool {
 		_, found := repeated[t]
 		return found
 	}
 	for _, in := range topics {
-		c := broker.Change{Op: api.DeleteTopic, Name: in.name, ID: in.id}
+		c := admin.Change{Op: api.DeleteTopic, Name: in.name, ID: in.id}
 		out := kmsg.DeleteTopicsResponseTopic{TopicID: in.id}
 		if in.named {
 			out.Topic = &in.name

@@ -4,6 +4,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/zue-log/zue/server/internal/admin"
 	"github.com/zue-log/zue/server/internal/broker"
 )
 
@@ -37,17 +38,17 @@ func deleteRecords(s *session, r *kmsg.DeleteRecordsRequest, resp *kmsg.DeleteRe
 	if s.caller.HasDirectTopics() && !s.caller.Leads() {
 		s.catchUp() // for the end offsets
 	}
-	var trims []*broker.Trim
+	var trims []*admin.Trim
 	for _, t := range asked.topics {
 		// Count the response against the memory limit.
 		if err := s.Meter.Take(len(t.partitions) * trimMemory); err != nil {
 			return err
 		}
 		for _, p := range t.partitions {
-			trims = append(trims, newTrim(&s.caller, broker.Named(t.name, p.Partition), p.Offset))
+			trims = append(trims, s.newTrim(broker.Named(t.name, p.Partition), p.Offset))
 		}
 	}
-	s.caller.Trim(trims...)
+	s.options.Topics.Trim(&s.caller, trims...)
 	for _, t := range asked.topics {
 		topic := kmsg.DeleteRecordsResponseTopic{Topic: t.name}
 		for _, p := range t.partitions {
@@ -70,13 +71,14 @@ func deleteRecords(s *session, r *kmsg.DeleteRecordsRequest, resp *kmsg.DeleteRe
 
 // newTrim prepares the deletion of a partition's records below offset, for DeleteRecords. The offset -1 (latestOffset)
 // deletes all records. As in Kafka, a topic whose cleanup.policy is only compact gets POLICY_VIOLATION.
-func newTrim(c *broker.Caller, p broker.PartitionRef, offset int64) *broker.Trim {
-	if c.OnlyCompacted(p) {
-		return &broker.Trim{Err: kerr.PolicyViolation}
+func (s *session) newTrim(p broker.PartitionRef, offset int64) *admin.Trim {
+	c := &s.caller
+	if s.options.Topics.OnlyCompacted(c, p) {
+		return &admin.Trim{Err: kerr.PolicyViolation}
 	}
 	before := uint64(offset) // other negative offsets are beyond the end
 	if bounds, err := c.Bounds(p); err == nil && offset == latestOffset {
 		before = bounds.End
 	}
-	return &broker.Trim{Partition: p, Before: before}
+	return &admin.Trim{Partition: p, Before: before}
 }

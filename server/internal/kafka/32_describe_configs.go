@@ -6,6 +6,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/zue-log/zue/net/api"
+	"github.com/zue-log/zue/server/internal/admin"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/errcode"
 )
@@ -36,14 +37,15 @@ func describeConfigs(s *session, r *kmsg.DescribeConfigsRequest, resp *kmsg.Desc
 	// Wait briefly until this node has the leader's latest topic changes.
 	s.catchUp()
 	cluster := s.clusterView()
-	defaults := s.caller.DefaultSettings()
+	topics := s.options.Topics.Settings(&s.caller)
+	defaults := topics.Defaults()
 	node := s.nodeConfigs(&cluster, defaults)
 	// Count the response against the memory limit.
 	if err := s.Meter.Take(describeConfigsMemory(r, len(defaults), len(node))); err != nil {
 		return err
 	}
 	for _, in := range r.Resources {
-		all, err := s.resourceConfigs(configResource{in.ResourceType, in.ResourceName}, &cluster, node)
+		all, err := s.resourceConfigs(configResource{in.ResourceType, in.ResourceName}, &cluster, topics, node)
 		out := kmsg.DescribeConfigsResponseResource{
 			ResourceType: in.ResourceType,
 			ResourceName: in.ResourceName,
@@ -87,13 +89,15 @@ func describeConfigsMemory(r *kmsg.DescribeConfigsRequest, settingsPerTopic, set
 
 // resourceConfigs returns all settings of a resource in a DescribeConfigs request. node holds this node's settings,
 // which the caller computes once for the whole request.
-func (s *session) resourceConfigs(r configResource, cluster *clusterView, node []config) ([]config, error) {
+func (s *session) resourceConfigs(
+	r configResource, cluster *clusterView, topics *admin.Settings, node []config,
+) ([]config, error) {
 	if r.kind == kmsg.ConfigResourceTypeTopic {
-		settings, err := s.caller.Settings(r.name)
+		settings, err := topics.Of(r.name)
 		if err != nil {
 			return nil, err
 		}
-		limitMinInSync(settings, cluster.limitFactor(s.caller.ReplicationFactorOf(r.name)))
+		limitMinInSync(settings, cluster.limitFactor(s.options.Topics.ReplicationFactorOf(r.name)))
 		configs := make([]config, len(settings))
 		for i := range settings {
 			configs[i] = topicConfig(&settings[i])

@@ -8,7 +8,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/zue-log/zue/net/api"
-	"github.com/zue-log/zue/server/internal/broker"
+	"github.com/zue-log/zue/server/internal/admin"
 )
 
 // AlterReplicaLogDirs is validated, but has no effect. Required permission: alter on the cluster.
@@ -62,7 +62,7 @@ func alterLogDirs(s *session, r *kmsg.AlterReplicaLogDirsRequest, resp *kmsg.Alt
 
 // checkMove validates a request to move a partition to a log directory. The only valid target is the node's own
 // directory.
-func checkMove(v *broker.Inventory, topic string, index int32, toOwnDir bool) error {
+func checkMove(v *admin.Inventory, topic string, index int32, toOwnDir bool) error {
 	if !toOwnDir {
 		return kerr.LogDirNotFound
 	}

@@ -7,6 +7,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/zue-log/zue/net/api"
+	"github.com/zue-log/zue/server/internal/admin"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/limit"
@@ -78,7 +79,7 @@ func describeLogDirs(s *session, r *kmsg.DescribeLogDirsRequest, resp *kmsg.Desc
 
 // partitionSizes measures the wanted partitions of a topic, or all if wanted is nil.
 func partitionSizes(
-	v *broker.Inventory, t broker.Topic, wanted map[int32]bool,
+	v *admin.Inventory, t broker.Topic, wanted map[int32]bool,
 ) (sizes []kmsg.DescribeLogDirsResponseDirTopicPartition, err error) {
 	for i := range t.Partitions {
 		if wanted != nil && !wanted[int32(i)] {

@@ -10,7 +10,7 @@ import (
 
 	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/net/api"
-	"github.com/zue-log/zue/server/internal/broker"
+	"github.com/zue-log/zue/server/internal/admin"
 	"github.com/zue-log/zue/server/internal/errcode"
 )
 
@@ -34,19 +34,19 @@ func createPartitions(s *session, r *kmsg.CreatePartitionsRequest, resp *kmsg.Cr
 	s.catchUp()
 	topics, repeated := deduplicate(r.Topics, func(t *kmsg.CreatePartitionsRequestTopic) string { return t.Topic })
 	cluster := s.clusterView()
-	changes := make([]broker.Change, len(topics))
+	changes := make([]admin.Change, len(topics))
 	for i, in := range topics {
 		t, err := s.topicToChange(in.Topic)
 		if repeated[in.Topic] {
 			err = errRepeated
 		}
-		changes[i] = broker.Change{Op: api.GrowTopic, Name: in.Topic, Partitions: uint32(max(in.Count, 0)), Err: err}
+		changes[i] = admin.Change{Op: api.GrowTopic, Name: in.Topic, Partitions: uint32(max(in.Count, 0)), Err: err}
 		// If this node does not know the topic, it leaves the checks to the leader.
 		if len(t.Partitions) > 0 {
 			changes[i].ProtocolErr = cluster.checkGrowth(in, len(t.Partitions))
 		}
 	}
-	_ = s.caller.ChangeTopics(changes, r.ValidateOnly) // errors are stored in each change
+	_ = s.options.Topics.Change(&s.caller, changes, r.ValidateOnly) // errors are stored in each change
 	for i := range changes {
 		out := kmsg.CreatePartitionsResponseTopic{Topic: changes[i].Name}
 		out.ErrorCode, out.ErrorMessage = changeError(changes[i].Err)

@@ -8,7 +8,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/zue-log/zue/net/api"
-	"github.com/zue-log/zue/server/internal/broker"
+	"github.com/zue-log/zue/server/internal/admin"
 )
 
 // ElectLeaders is validated, but has no effect. Required permission: alter on the cluster.
@@ -69,7 +69,7 @@ func electLeaders(s *session, r *kmsg.ElectLeadersRequest, resp *kmsg.ElectLeade
 
 // electAll fills in the response to an ElectLeaders request for all topics. Every partition gets the error code of
 // outcome, except that partitions are omitted if outcome is ELECTION_NOT_NEEDED.
-func electAll(s *session, inventory *broker.Inventory, outcome *kerr.Error, resp *kmsg.ElectLeadersResponse) error {
+func electAll(s *session, inventory *admin.Inventory, outcome *kerr.Error, resp *kmsg.ElectLeadersResponse) error {
 	// Visiting many topics is slow, so each user may run only a few such requests at once.
 	leave, err := s.Meter.EnterScan()
 	if err != nil {

@@ -7,6 +7,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/zue-log/zue/net/api"
+	"github.com/zue-log/zue/server/internal/admin"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/errcode"
 )
@@ -44,16 +45,16 @@ func incrementalAlterConfigs(
 // alteration holds the changes that an AlterConfigs or IncrementalAlterConfigs request makes to one resource.
 type alteration struct {
 	configResource
-	settings []broker.SettingChange
+	settings []admin.SettingChange
 	replace  bool  // removes all other settings
 	invalid  error // why the request for this resource is malformed
 }
 
-var settingOps = map[kmsg.IncrementalAlterConfigOp]broker.SettingOp{
-	kmsg.IncrementalAlterConfigOpSet:      broker.SetSetting,
-	kmsg.IncrementalAlterConfigOpDelete:   broker.UnsetSetting,
-	kmsg.IncrementalAlterConfigOpAppend:   broker.AppendToList,
-	kmsg.IncrementalAlterConfigOpSubtract: broker.RemoveFromList,
+var settingOps = map[kmsg.IncrementalAlterConfigOp]admin.SettingOp{
+	kmsg.IncrementalAlterConfigOpSet:      admin.SetSetting,
+	kmsg.IncrementalAlterConfigOpDelete:   admin.UnsetSetting,
+	kmsg.IncrementalAlterConfigOpAppend:   admin.AppendToList,
+	kmsg.IncrementalAlterConfigOpSubtract: admin.RemoveFromList,
 }
 
 // add records an operation on one setting. If the operation is malformed, add sets a.invalid instead.
@@ -63,10 +64,10 @@ func (a *alteration) add(name string, kafkaOp kmsg.IncrementalAlterConfigOp, val
 	case a.invalid != nil:
 	case !known:
 		a.invalid = errcode.New(errcode.InvalidRequest, "%s: unknown operation %d", name, kafkaOp)
-	case value == nil && op != broker.UnsetSetting:
+	case value == nil && op != admin.UnsetSetting:
 		a.invalid = errcode.New(errcode.InvalidRequest, "%s: the value is null", name)
 	default:
-		a.settings = append(a.settings, broker.SettingChange{Name: name, Value: orEmpty(value), Op: op})
+		a.settings = append(a.settings, admin.SettingChange{Name: name, Value: orEmpty(value), Op: op})
 	}
 }
 
@@ -74,14 +75,14 @@ func (a *alteration) add(name string, kafkaOp kmsg.IncrementalAlterConfigOp, val
 // All topic changes are committed in one log entry, and each group's changes in an entry of their own. Other resources
 // have no settings that clients can change: see checkIgnorable.
 func (s *session) alterConfigs(all []alteration, dryRun bool) []error {
-	var changes []broker.Change
+	var changes []admin.Change
 	var positions []int // positions[i] is the index in all from which changes[i] comes
 	cluster := s.clusterView()
 	_, repeated := deduplicate(all, func(a *alteration) configResource { return a.configResource })
 	errs := make([]error, len(all))
 	for i := range all {
 		a := &all[i]
-		distinctSettings, _ := deduplicate(a.settings, func(c *broker.SettingChange) string { return c.Name })
+		distinctSettings, _ := deduplicate(a.settings, func(c *admin.SettingChange) string { return c.Name })
 		switch {
 		case repeated[a.configResource]:
 			errs[i] = errcode.New(errcode.InvalidRequest, "the request names this resource more than once")
@@ -97,7 +98,7 @@ func (s *session) alterConfigs(all []alteration, dryRun bool) []error {
 			errs[i] = errcode.New(errcode.InvalidRequest, "the name of the topic is empty")
 		default:
 			settings := slices.DeleteFunc(a.settings, removesUnknown)
-			changes = append(changes, broker.Change{
+			changes = append(changes, admin.Change{
 				Op:       api.AlterTopic,
 				Name:     a.name,
 				Settings: settings,
@@ -106,7 +107,7 @@ func (s *session) alterConfigs(all []alteration, dryRun bool) []error {
 			positions = append(positions, i)
 		}
 	}
-	_ = s.caller.ChangeTopics(changes, dryRun) // errors are stored in each change
+	_ = s.options.Topics.Change(&s.caller, changes, dryRun) // errors are stored in each change
 	for i, at := range positions {
 		errs[at] = changes[i].Err
 	}
@@ -121,9 +122,9 @@ func (s *session) alterGroup(a *alteration, cluster *clusterView, dryRun bool) e
 	change := api.GroupChange{Group: a.name, Settings: map[string]*string{}, Replace: a.replace, DryRun: dryRun}
 	for _, c := range a.settings {
 		switch c.Op {
-		case broker.SetSetting:
+		case admin.SetSetting:
 			change.Settings[c.Name] = &c.Value
-		case broker.UnsetSetting:
+		case admin.UnsetSetting:
 			change.Settings[c.Name] = nil
 		default:
 			return errcode.New(errcode.InvalidSetting, "%s: no setting of a group is a list", c.Name)
@@ -134,8 +135,8 @@ func (s *session) alterGroup(a *alteration, cluster *clusterView, dryRun bool) e
 }
 
 // removesUnknown reports whether a change removes a setting that does not exist, which Kafka allows.
-func removesUnknown(c broker.SettingChange) bool {
-	return c.Op == broker.UnsetSetting && !broker.IsSetting(c.Name)
+func removesUnknown(c admin.SettingChange) bool {
+	return c.Op == admin.UnsetSetting && !admin.IsSetting(c.Name)
 }
 
 // ignoredNodeSettings holds the name prefixes of broker settings for features that Zue does not have. A node accepts
@@ -160,7 +161,7 @@ func (s *session) checkIgnorable(a *alteration, cluster *clusterView) error {
 		matches := func(prefix string) bool { return strings.HasPrefix(c.Name, prefix) }
 		ignored := slices.ContainsFunc(ignoredNodeSettings, matches)
 		switch {
-		case c.Op == broker.UnsetSetting, a.kind == kmsg.ConfigResourceTypeBroker && ignored:
+		case c.Op == admin.UnsetSetting, a.kind == kmsg.ConfigResourceTypeBroker && ignored:
 		case a.kind == kmsg.ConfigResourceTypeBroker, a.kind == kmsg.ConfigResourceTypeBrokerLogger:
 			return errcode.New(errcode.InvalidRequest,
 				"%s cannot change while the node runs: set a flag of zue-server, or change a topic", c.Name)

@@ -9,7 +9,7 @@ import (
 
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
-	"github.com/zue-log/zue/server/internal/broker"
+	"github.com/zue-log/zue/server/internal/admin"
 )
 
 // AlterPartitionReassignments changes the replication factor that topics report. Required permission: alter on the cluster.
@@ -40,11 +40,11 @@ func alterReassignments(
 		resp.ErrorMessage = new("")
 	}
 	cluster := s.clusterView()
-	var changes []broker.Change
+	var changes []admin.Change
 	changed := map[string]int{} // by topic, the index in changes
 	for _, t := range r.Topics {
 		out := kmsg.AlterPartitionAssignmentsResponseTopic{Topic: t.Topic}
-		oldFactor, newFactor := s.caller.ReplicationFactorOf(t.Topic), 0
+		oldFactor, newFactor := s.options.Topics.ReplicationFactorOf(t.Topic), 0
 		for _, in := range t.Partitions {
 			err := requestErr
 			if err == nil {
@@ -62,14 +62,15 @@ func alterReassignments(
 			out.Partitions = append(out.Partitions, p)
 		}
 		resp.Topics = append(resp.Topics, out)
-		canChange := r.AllowReplicationFactorChange && s.caller.StoresReplicationFactors() && !wire.ReservedTopic(t.Topic)
+		canChange := r.AllowReplicationFactorChange && s.options.Topics.StoresReplicationFactors() &&
+			!wire.ReservedTopic(t.Topic)
 		if canChange && newFactor != 0 && newFactor != oldFactor {
 			changed[t.Topic] = len(changes)
-			changes = append(changes, broker.Change{Op: api.AlterTopic, Name: t.Topic, ReplicationFactor: uint16(newFactor)})
+			changes = append(changes, admin.Change{Op: api.AlterTopic, Name: t.Topic, ReplicationFactor: uint16(newFactor)})
 		}
 	}
 	const dryRun = false
-	_ = s.caller.ChangeTopics(changes, dryRun) // errors are stored in each change
+	_ = s.options.Topics.Change(&s.caller, changes, dryRun) // errors are stored in each change
 	for _, t := range resp.Topics {
 		at, found := changed[t.Topic]
 		for i := range t.Partitions {

@@ -8,7 +8,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/zue-log/zue/server/internal/broker"
+	"github.com/zue-log/zue/server/internal/admin"
 	"github.com/zue-log/zue/server/internal/errcode"
 )
 
@@ -33,7 +33,7 @@ type replicaState = kmsg.DescribeQuorumResponseTopicPartitionReplicaState
 // describeQuorum handles DescribeQuorum. It presents Zue's Raft log as KRaft's metadata partition,
 // __cluster_metadata-0.
 func describeQuorum(s *session, r *kmsg.DescribeQuorumRequest, resp *kmsg.DescribeQuorumResponse) error {
-	q, err := s.caller.Quorum()
+	q, err := s.options.Nodes.Quorum(&s.caller)
 	if errors.Is(err, errcode.ClusterForbidden) {
 		resp.ErrorCode, resp.ErrorMessage = codeAndMessage(err)
 		return nil
@@ -68,7 +68,7 @@ func describeQuorum(s *session, r *kmsg.DescribeQuorumRequest, resp *kmsg.Descri
 }
 
 // quorumPartition presents the leader's view of replication as the metadata partition of a DescribeQuorum response.
-func quorumPartition(q *broker.Quorum) kmsg.DescribeQuorumResponseTopicPartition {
+func quorumPartition(q *admin.Quorum) kmsg.DescribeQuorumResponseTopicPartition {
 	now := time.Now().UnixMilli()
 	p := kmsg.DescribeQuorumResponseTopicPartition{
 		ErrorMessage: new(""), LeaderID: int32(q.Node), LeaderEpoch: int32(q.Term), HighWatermark: int64(q.Committed),

@@ -6,6 +6,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/zue-log/zue/server/internal/admin"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/errcode"
 )
@@ -33,7 +34,7 @@ func describeProducers(s *session, r *kmsg.DescribeProducersRequest, resp *kmsg.
 			asked = append(asked, broker.Named(t.Topic, index))
 		}
 	}
-	found, err := s.caller.Producers(asked)
+	found, err := s.options.Topics.Producers(&s.caller, asked)
 	if err != nil {
 		return err
 	}
@@ -59,7 +60,7 @@ func describeProducers(s *session, r *kmsg.DescribeProducersRequest, resp *kmsg.
 	return nil
 }
 
-func activeProducers(producers []broker.Producer) []kmsg.DescribeProducersResponseTopicPartitionActiveProducer {
+func activeProducers(producers []admin.Producer) []kmsg.DescribeProducersResponseTopicPartitionActiveProducer {
 	active := make([]kmsg.DescribeProducersResponseTopicPartitionActiveProducer, len(producers))
 	for i, p := range producers {
 		active[i] = kmsg.DescribeProducersResponseTopicPartitionActiveProducer{

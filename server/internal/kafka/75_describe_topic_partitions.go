@@ -130,7 +130,7 @@ func (cluster *placement) describePartitions(
 	t broker.Topic, first, end int32,
 ) []kmsg.DescribeTopicPartitionsResponseTopicPartition {
 	partitions := make([]kmsg.DescribeTopicPartitionsResponseTopicPartition, end-first)
-	factor := cluster.limitFactor(cluster.session.caller.ReplicationFactorOf(t.Name))
+	factor := cluster.limitFactor(cluster.session.options.Topics.ReplicationFactorOf(t.Name))
 	for i := range partitions {
 		nodes := cluster.nodesOf(t.Partitions[first+int32(i)], factor)
 		partitions[i] = kmsg.DescribeTopicPartitionsResponseTopicPartition{

@@ -75,7 +75,7 @@ func shareFetch(s *session, r *kmsg.ShareFetchRequest, resp *kmsg.ShareFetchResp
 		resp.AcquisitionLockTimeoutMillis = int32(f.Settings.LockDuration.Milliseconds())
 		resp.Topics = shareFetchTopics(&f, added, err)
 	}
-	throttle := s.caller.Throttle(api.ConsumerByteRate)
+	throttle := s.caller.Rates().Throttle(api.ConsumerByteRate)
 	resp.ThrottleMillis = int32(throttle.Milliseconds())
 	if throttle > 0 && !slices.ContainsFunc(f.Partitions, hasRecords) {
 		_ = s.caller.Pause(min(throttle, f.Wait, broker.ThrottlePause)) // the response is valid in any case

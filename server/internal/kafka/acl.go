@@ -118,7 +118,7 @@ func (s *session) userTable(permission api.Permission) (*auth.Table, error) {
 	if _, err := s.caller.ReadIndex(noTimeout); err != nil {
 		return nil, fmt.Errorf("%w: %v", kerr.RequestTimedOut, err)
 	}
-	return s.caller.UserTable(permission)
+	return s.options.Users.Table(&s.caller, permission)
 }
 
 // findACLs returns the ACLs that match each filter, sorted by resource, and reserves the memory for a response with
@@ -169,7 +169,7 @@ func (a *acl) memory() int {
 // changeUsers applies the changes atomically. If there is no leader, it returns NOT_CONTROLLER, which admin clients
 // retry.
 func (s *session) changeUsers(changes []auth.UserChange) error {
-	err := s.caller.ChangeUsers(changes...)
+	err := s.options.Users.Change(&s.caller, changes...)
 	if errorCode(err) == kerr.NotLeaderForPartition.Code {
 		return fmt.Errorf("%w: %v", kerr.NotController, err)
 	}

@@ -8,7 +8,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kerr"
 
-	"github.com/zue-log/zue/server/internal/broker"
+	"github.com/zue-log/zue/server/internal/admin"
 )
 
 // checkAssignment checks that a partition's replica assignment names distinct voting nodes. Only their number has
@@ -34,8 +34,8 @@ func (cluster *clusterView) limitFactor(factor int) int {
 
 // limitMinInSync lowers the default of min.insync.replicas in a topic's settings to the topic's factor. Otherwise
 // Kafka's tools would report that the topic never has enough replicas.
-func limitMinInSync(settings []broker.Setting, factor int) {
-	s := &settings[slices.IndexFunc(settings, func(s broker.Setting) bool { return s.Name == minInSync })]
+func limitMinInSync(settings []admin.Setting, factor int) {
+	s := &settings[slices.IndexFunc(settings, func(s admin.Setting) bool { return s.Name == minInSync })]
 	quorum, _ := strconv.Atoi(s.Default) // the broker has formatted it
 	s.Default = strconv.Itoa(max(min(quorum, factor), 1))
 	if !s.Overridden {

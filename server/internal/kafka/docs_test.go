@@ -10,6 +10,7 @@ import (
 
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/server/internal/admin"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/tests/harness/reference"
 	"github.com/zue-log/zue/tests/harness/spelling"
@@ -80,7 +81,7 @@ Names and values are Kafka's, except for the setting "storage", which only Zue h
 func TestSettingsReferencePage(t *testing.T) {
 	var effective, stored []string
 	for s := range catalog.Setting(math.MaxUint8) {
-		if !broker.IsSetting(s.String()) {
+		if !admin.IsSetting(s.String()) {
 			continue
 		}
 		name, value, values := reference.Code(s.String()), reference.Code(broker.BuiltinPolicy().Default(s)), reference.Text(s.Allowed())
@@ -88,8 +89,8 @@ func TestSettingsReferencePage(t *testing.T) {
 			value = "the quorum"
 		}
 		if s.InPolicy() || s == catalog.MinInSyncReplicas {
-			meaning := reference.Text(broker.DocOf(s.String()).String())
-			effective = append(effective, reference.Row(name, value, broker.UnitOf(s.String()), values, meaning))
+			meaning := reference.Text(s.Doc())
+			effective = append(effective, reference.Row(name, value, catalog.UnitOf(s.String()), values, meaning))
 		} else {
 			stored = append(stored, reference.Row(name, value, values))
 		}
@@ -106,7 +107,7 @@ func TestSettingsReferencePage(t *testing.T) {
 // Package units knows settings only by their names, so it must agree with their types.
 func TestSettingsHaveTheirGrammar(t *testing.T) {
 	for s := catalog.Setting(1); s <= catalog.Storage; s++ {
-		if broker.IsSetting(s.String()) {
+		if admin.IsSetting(s.String()) {
 			spelling.CheckSetting(t, s.String(), s.KafkaDefault(), s.Type() == catalog.Int32 || s.Type() == catalog.Int64)
 		}
 	}

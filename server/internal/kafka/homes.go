@@ -90,7 +90,7 @@ func (p *placement) leaderOf(partition uint32) int32 {
 	}
 	if p.homes == nil {
 		isListed := func(h broker.Home) bool { return p.find(int32(h.Node)) != nil }
-		all := c.Homes()
+		all := p.session.options.Direct.Homes()
 		p.homes = append(broker.Homes{}, all.For(rackIn(p.session.clientID, all), isListed)...)
 	}
 	if home, found := p.homes.Of(partition); found && slices.Contains(p.voters, int32(home.Node)) {

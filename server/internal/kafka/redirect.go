@@ -51,6 +51,7 @@ func (s *session) redirectorFor(r *kmsg.FetchRequest) *broker.Redirector {
 	s.redirector.Movable = movable && r.Version >= readReplicaVersion
 	s.redirector.StaysWithLeader = !s.options.SpreadReplays
 	s.redirector.Rack = r.Rack
+	s.redirector.Voters = s.options.Direct
 	s.redirector.External = s.External()
 	if !s.redirector.Movable && r.Rack == "" {
 		return nil

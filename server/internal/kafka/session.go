@@ -24,15 +24,21 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/zue-log/zue/server/internal/admin"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/conn"
 	"github.com/zue-log/zue/server/internal/coordinator"
+	"github.com/zue-log/zue/server/internal/direct"
 )
 
 // Options configure the Kafka protocol handler. All fields are required.
 type Options struct {
 	Access      broker.Access
 	Coordinator *coordinator.Coordinator
+	Direct      *direct.Service
+	Topics      *admin.Topics
+	Users       *admin.Users
+	Nodes       *admin.Nodes
 	// AutoCreate allows Metadata requests to create missing topics.
 	AutoCreate bool
 	// SpreadReplays lets the leader send consumers that are replaying history to its followers.
@@ -82,8 +88,8 @@ type session struct {
 	nextRequestSoon bool // the next request probably follows at once, so keep this goroutine and its grown stack
 	closing         bool // the connection ends after the current response
 
-	direct     *broker.DirectWriter // nil until the client writes to a direct topic
-	hasRefused atomic.Bool          // a batch has failed with an error after which the client retries
+	direct     *direct.Writer // nil until the client writes to a direct topic
+	hasRefused atomic.Bool    // a batch has failed with an error after which the client retries
 
 	// The state of a consumer.
 	longPoll     longPoll          // the Fetch that is waiting for records, if any

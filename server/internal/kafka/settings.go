@@ -12,7 +12,7 @@ import (
 
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
-	"github.com/zue-log/zue/server/internal/broker"
+	"github.com/zue-log/zue/server/internal/admin"
 	"github.com/zue-log/zue/server/internal/groups"
 )
 
@@ -24,59 +24,25 @@ type config struct {
 	readOnly    bool
 	doc         string
 	// The setting from which this was converted. Both are nil for a node's setting.
-	topic *broker.Setting
+	topic *admin.Setting
 	group *api.GroupSetting
 }
 
-var configTypes = map[broker.SettingType]kmsg.ConfigType{
-	broker.BooleanSetting: kmsg.ConfigTypeBoolean,
-	broker.WordSetting:    kmsg.ConfigTypeString,
-	broker.Int32Setting:   kmsg.ConfigTypeInt,
-	broker.Int64Setting:   kmsg.ConfigTypeLong,
-	broker.RatioSetting:   kmsg.ConfigTypeDouble,
-	broker.ListSetting:    kmsg.ConfigTypeList,
+var configTypes = map[admin.SettingType]kmsg.ConfigType{
+	admin.BooleanSetting: kmsg.ConfigTypeBoolean,
+	admin.WordSetting:    kmsg.ConfigTypeString,
+	admin.Int32Setting:   kmsg.ConfigTypeInt,
+	admin.Int64Setting:   kmsg.ConfigTypeLong,
+	admin.RatioSetting:   kmsg.ConfigTypeDouble,
+	admin.ListSetting:    kmsg.ConfigTypeList,
 }
 
 const minInSync = "min.insync.replicas"
 
-// brokerNames holds, for each topic setting, the name of the broker setting that provides its default in Kafka.
-// DescribeConfigs for a broker lists only the settings that have a meaning in Zue.
-var brokerNames = map[string]string{
-	"retention.ms":                    "log.retention.ms",
-	"retention.bytes":                 "log.retention.bytes",
-	"cleanup.policy":                  "log.cleanup.policy",
-	"delete.retention.ms":             "log.cleaner.delete.retention.ms",
-	"min.compaction.lag.ms":           "log.cleaner.min.compaction.lag.ms",
-	"max.compaction.lag.ms":           "log.cleaner.max.compaction.lag.ms",
-	"segment.ms":                      "log.roll.ms",
-	"max.message.bytes":               "message.max.bytes",
-	"max.decompressed.message.bytes":  "max.decompressed.message.bytes",
-	"message.timestamp.type":          "log.message.timestamp.type",
-	"message.timestamp.before.max.ms": "log.message.timestamp.before.max.ms",
-	"message.timestamp.after.max.ms":  "log.message.timestamp.after.max.ms",
-	"compression.type":                "compression.type",
-	"unclean.leader.election.enable":  "unclean.leader.election.enable",
-	"compression.gzip.level":          "compression.gzip.level",
-	"compression.lz4.level":           "compression.lz4.level",
-	"compression.zstd.level":          "compression.zstd.level",
-	"segment.bytes":                   "log.segment.bytes",
-	"segment.index.bytes":             "log.index.size.max.bytes",
-	"index.interval.bytes":            "log.index.interval.bytes",
-	"preallocate":                     "log.preallocate",
-	"file.delete.delay.ms":            "log.segment.delete.delay.ms",
-	"flush.messages":                  "log.flush.interval.messages",
-	"min.cleanable.dirty.ratio":       "log.cleaner.min.cleanable.ratio",
-	"local.retention.ms":              "log.local.retention.ms",
-	"local.retention.bytes":           "log.local.retention.bytes",
-	"remote.copy.lag.ms":              "log.remote.copy.lag.ms",
-	"remote.copy.lag.bytes":           "log.remote.copy.lag.bytes",
-	minInSync:                         minInSync,
-}
-
 // defaultSource returns the source that DescribeConfigs reports for a topic setting that is not overridden: the cluster
 // for min.insync.replicas, the static broker configuration if the server's options set the default, and otherwise the
 // built-in default.
-func defaultSource(s *broker.Setting) kmsg.ConfigSource {
+func defaultSource(s *admin.Setting) kmsg.ConfigSource {
 	switch {
 	case s.Name == minInSync:
 		return kmsg.ConfigSourceDynamicDefaultBrokerConfig
@@ -87,10 +53,10 @@ func defaultSource(s *broker.Setting) kmsg.ConfigSource {
 }
 
 // topicConfig converts a topic's setting to the form that DescribeConfigs reports.
-func topicConfig(s *broker.Setting) config {
+func topicConfig(s *admin.Setting) config {
 	c := config{
-		name: s.Name, value: s.Value, kind: configTypes[s.Type], source: defaultSource(s), topic: s,
-		doc: cmp.Or(broker.DocOf(s.Name).String(), broker.NoEffect),
+		name: s.Name, value: s.Value, kind: configTypes[s.ID.Type()], source: defaultSource(s), topic: s,
+		doc: cmp.Or(s.ID.Doc(), admin.NoEffect),
 	}
 	if s.Overridden {
 		c.source = kmsg.ConfigSourceDynamicTopicConfig
@@ -150,7 +116,7 @@ func (c *config) synonyms() (all []synonym) {
 		}
 		return append(all, synonym{Name: name, Value: new(c.group.Default), Source: kmsg.ConfigSourceDefaultConfig})
 	}
-	name := brokerNames[c.name]
+	name := c.topic.ID.BrokerName()
 	source := defaultSource(c.topic)
 	// Kafka takes these two defaults from log.retention.hours and log.roll.hours, and lists no synonym for them.
 	defaultIsInHours := c.name == "retention.ms" || c.name == "segment.ms"
@@ -167,17 +133,17 @@ func (c *config) synonyms() (all []synonym) {
 
 // topicDefaultConfigs presents the defaults of topic settings as broker settings, such as log.retention.ms for
 // retention.ms.
-func topicDefaultConfigs(defaults []broker.Setting) (all []config) {
+func topicDefaultConfigs(defaults []admin.Setting) (all []config) {
 	for i := range defaults {
 		d := &defaults[i]
-		name, doc := brokerNames[d.Name], broker.DocOf(d.Name).String()
+		name, doc := d.ID.BrokerName(), d.ID.Doc()
 		meaningfulInZue := doc != ""
 		// A node's log.segment.bytes is not a topic default: it comes from --segment-size.
 		if name != "" && meaningfulInZue && d.Name != "segment.bytes" {
 			all = append(all, config{
 				name:     name,
 				value:    d.Value,
-				kind:     configTypes[d.Type],
+				kind:     configTypes[d.ID.Type()],
 				source:   defaultSource(d),
 				readOnly: true,
 				doc:      doc,
@@ -188,7 +154,7 @@ func topicDefaultConfigs(defaults []broker.Setting) (all []config) {
 }
 
 // nodeConfigs returns the settings of this node, under the names that they have in Kafka.
-func (s *session) nodeConfigs(cluster *clusterView, defaults []broker.Setting) []config {
+func (s *session) nodeConfigs(cluster *clusterView, defaults []admin.Setting) []config {
 	all := topicDefaultConfigs(defaults)
 	// add adds a setting. Its source is reported as DEFAULT_CONFIG if the value equals Kafka's default.
 	add := func(name string, kind kmsg.ConfigType, value, kafkaDefault any, doc string) {

@@ -267,3 +267,6 @@ func (m *Meter) PauseTimeSlice() (left time.Duration) {
 func (m *Meter) ResumeTimeSlice(remaining time.Duration) {
 	m.timeSliceEnd = time.Since(m.limits.Started) + remaining
 }
+
+// ShownMemory is the approximate memory, in bytes, for an item of a list in a response, such as a topic or a partition.
+const ShownMemory = 600

@@ -143,7 +143,7 @@ func (s *session) handleImport(m wire.ImportRequest) error {
 	// Keep the order: first submit the records of earlier requests, then take a place in the queue of responses.
 	s.submitRecords(moreInputFollows)
 	p, _ := s.deferResponse(m.Size() + len(m.Batches)*broker.AppendOverhead)
-	p.append.Imported = true
+	p.append.Kind = broker.Import
 	p.append.Batches = make([]broker.Batch, len(m.Batches))
 	for i, b := range m.Batches {
 		p.append.Batches[i] = broker.Batch{

@@ -145,7 +145,7 @@ func readIndex(c *broker.Caller, m wire.ReadIndexRequest) (wire.ReadIndexRespons
 // connection's previous backup, if any.
 func (s *session) snapshot(wire.SnapshotRequest) (err error) {
 	s.endBackup()
-	if s.backup, err = s.caller.StartBackup(); err != nil {
+	if s.backup, err = s.backups.Start(&s.caller); err != nil {
 		return err
 	}
 	files := s.backup.Files
@@ -173,7 +173,7 @@ func (s *session) endBackup() {
 
 // readSnapshot sends a range of a file of the session's backup.
 func (s *session) readSnapshot(m wire.SnapshotReadRequest) error {
-	p, err := s.caller.ReadBackup(s.backup, int(m.File), int64(m.Offset), int64(m.Length))
+	p, err := s.backups.Read(&s.caller, s.backup, int(m.File), int64(m.Offset), int64(m.Length))
 	if err != nil {
 		return err
 	}

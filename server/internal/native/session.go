@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/server/internal/admin"
 	"github.com/zue-log/zue/server/internal/auth"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/conn"
@@ -20,11 +21,12 @@ const parsedFactor = 4
 
 // Protocol returns the handler for Zue's own protocol. It must be last in the server's list, because it takes every
 // connection that no other protocol recognizes. software is the server's name and version.
-func Protocol(access broker.Access, software string) conn.Protocol {
+func Protocol(access broker.Access, backups *admin.Backups, software string) conn.Protocol {
 	return conn.Protocol{
 		Name: "zue",
 		Serve: func(c *conn.Conn) {
-			s := &session{Conn: c, access: access, software: software, dec: wire.NewDecoder(c, wire.MaxLargeFrame)}
+			s := &session{Conn: c, access: access, backups: backups, software: software}
+			s.dec = wire.NewDecoder(c, wire.MaxLargeFrame)
 			s.run()
 		},
 		Refusal: func(err error) []byte { return toWireError(err, false).AppendTo(nil) },
@@ -37,6 +39,7 @@ func Protocol(access broker.Access, software string) conn.Protocol {
 type session struct {
 	*conn.Conn
 	access   broker.Access // creates the caller for each request, with the client's current permissions
+	backups  *admin.Backups
 	software string        // how the server names itself in its response to a hello
 	caller   broker.Caller // of the current request
 
@@ -46,7 +49,7 @@ type session struct {
 
 	saidHello bool                // the client has sent a hello, so errors may be sent to it as [wire.Refusal]
 	records   broker.RecordBuffer // single records that wait to be appended together; they point into the buffer of dec
-	backup    *broker.Backup      // the backup that the client is downloading, or nil
+	backup    *admin.Backup       // the backup that the client is downloading, or nil
 }
 
 // finalRefusal wraps an error after which the connection is closed, once the error has been sent to the client.

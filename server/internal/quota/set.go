@@ -1,6 +1,6 @@
-// Package quota has the arithmetic of quotas: which quota applies, the token buckets for byte rates, and bounded
-// counters of usage. Package auth stores the quotas, and package broker enforces them. docs/internals/quotas.md has the
-// design.
+// Package quota has a node's state of quotas: which quota applies, the token buckets for byte rates, the bytes that
+// prefixes store, and bounded counters of usage. Package auth stores the quotas, and package broker makes requests wait
+// for them. docs/internals/quotas.md has the design.
 package quota
 
 import (

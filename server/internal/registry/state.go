@@ -1,8 +1,9 @@
-// Package registry holds the state of the schema registry, and its rules. docs/internals/schemas.md has the design.
+// Package registry is the schema registry: its state, rules and handlers. docs/internals/schemas.md has the design.
 //
 // A [Store] follows the registry's topic. Its [State] answers queries, and turns a request for a change into records
-// without applying them. A [Parser] does the slow work, which never happens while the state is locked. The package
-// checks no permissions. Its errors are of type [errcode.Error], unless they come from the log.
+// without applying them. A [Parser] does the slow work, which never happens while the state is locked. Only the
+// [Service], which serves the requests, checks permissions. Errors are of type [errcode.Error], unless they come from
+// the log.
 package registry
 
 import (

@@ -158,3 +158,11 @@ func (s *Store) Usage() Usage {
 	defer s.mu.RUnlock()
 	return Usage{Subjects: len(s.state.subjects), Schemas: len(s.state.uses), Memory: s.state.memory}
 }
+
+// CheckID implements [broker.Schemas].
+func (s *Store) CheckID(ctx context.Context, id int32, subject string) error {
+	return s.View(ctx, func(state *State) error {
+		_, err := state.Uses(id, subject)
+		return err
+	})
+}

@@ -63,3 +63,12 @@ func (s *Instance) UsersPartition() uint32 {
 	t, _ := s.Node.Catalog().Lookup(wire.UsersTopic)
 	return t.Partitions[0]
 }
+
+// DuringStatus makes a broker call do whenever it works out the node's status, for which it looks at the disk's size.
+func DuringStatus(o *broker.Options, do func()) {
+	diskSpace := o.DiskSpace
+	o.DiskSpace = func() (free, size int64) {
+		do()
+		return diskSpace()
+	}
+}

@@ -143,7 +143,7 @@ func (c *SecureCluster) AuditRecords(topic string) []audit.Record {
 	for _, n := range c.Nodes {
 		if n.Member != nil {
 			c.Eventually("audit records committed", func() error {
-				return n.Instance().Broker.FlushAudit(c.T.Context())
+				return n.Instance().Broker.Audit.Flush(c.T.Context())
 			})
 		}
 	}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/zue-log/zue/replication"
+	"github.com/zue-log/zue/server/internal/admin"
 	"github.com/zue-log/zue/server/internal/auth"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/cluster"
@@ -26,6 +27,7 @@ type Layers struct {
 	Users   *auth.Store
 	Broker  *broker.Broker
 	Groups  *coordinator.Coordinator
+	Admin   *admin.Admin
 	Web     *web.Server // nil: HTTP is off
 	Conns   *conn.Server
 }

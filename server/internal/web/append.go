@@ -167,7 +167,7 @@ func (x *session) prepareAppend(appends []newAppend) (*atomicAppend, error) {
 // stale.
 func (x *session) groupByPartition(appends []newAppend) (*atomicAppend, error) {
 	e := new(atomicAppend)
-	e.encoding.Encode = (&codec{caller: &x.caller}).encode
+	e.encoding.Encode = new(x.newCodec()).encode
 	now := time.Now().UnixMilli()
 	for i := range appends {
 		if err := e.add(&x.caller, &appends[i], now); err != nil {

@@ -19,6 +19,7 @@ import (
 	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/server/internal/admin"
 	"github.com/zue-log/zue/server/internal/broker"
 )
 
@@ -112,7 +113,7 @@ func nodeQueryOf(r *http.Request) nodeQuery {
 
 // status returns the status of this node. A client of the external listener gets the nodes' external addresses.
 func status(x *session) (api.Status, error) {
-	st, err := x.caller.Status()
+	st, err := x.server.options.Monitor.Status(&x.caller)
 	if err == nil && x.External() {
 		st.Cluster.UseExternal()
 	}
@@ -195,7 +196,7 @@ func (s *Server) nodes(x *session, q nodeQuery) ([]node, error) {
 		if n.Status == nil || x.caller.MayMonitor() {
 			continue
 		}
-		n.Status = new(x.caller.VisibleStatus(*n.Status))
+		n.Status = new(admin.VisibleStatus(&x.caller, *n.Status))
 		n.Samples, n.Users, n.Clients = nil, nil, nil
 	}
 	slices.SortFunc(all, func(a, b node) int { return int(a.Node) - int(b.Node) })

@@ -12,6 +12,7 @@ import (
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/limit"
+	"github.com/zue-log/zue/server/internal/registry"
 )
 
 const (
@@ -30,11 +31,17 @@ const (
 // notices new schemas and revoked permissions. Its methods can wait, which sends the buffered part of the response.
 // The memory of their results stays reserved until the caller releases it.
 type codec struct {
-	caller *broker.Caller
-	spent  time.Duration // on keys and values with schemas, and on the filter of a read
+	caller  *broker.Caller
+	schemas *registry.Service
+	spent   time.Duration // on keys and values with schemas, and on the filter of a read
 	// failure is the first error that is no property of a record, such as a lack of memory, or that says
 	// that a read's filter has exceeded its limits. It ends all decoding.
 	failure error
+}
+
+// newCodec returns the codec for the session's current request.
+func (x *session) newCodec() codec {
+	return codec{caller: &x.caller, schemas: x.server.options.Schemas}
 }
 
 // decodeRecord sets the decoded key and value of r. If c.failure is set afterwards, another attempt may decode more.
@@ -46,7 +53,7 @@ func (c *codec) decodeRecord(r *recordtext.Record) {
 // decode returns nil unless data is in the wire format and the cluster uses schemas.
 func (c *codec) decode(data []byte) *recordtext.Decoded {
 	id, payload, ok := schema.Split(data)
-	if !ok || !c.caller.HasSchemas() {
+	if !ok || !c.schemas.Used() {
 		return nil
 	}
 	if c.failure == nil {
@@ -67,7 +74,7 @@ func (c *codec) decode(data []byte) *recordtext.Decoded {
 // decodePayload returns an error if it does not get the schema or the memory.
 func (c *codec) decodePayload(id int32, payload []byte) (*recordtext.Decoded, error) {
 	defer c.finishStep(time.Now())
-	parsed, err := c.caller.ParsedSchema(id)
+	parsed, err := c.schemas.ParsedSchema(c.caller, id)
 	if err != nil {
 		return nil, err
 	}
@@ -79,7 +86,8 @@ func (c *codec) decodePayload(id int32, payload []byte) (*recordtext.Decoded, er
 		return nil, err
 	}
 	var decoded *recordtext.Decoded
-	if err := c.caller.Convert(func() { decoded = recordtext.DecodePayload(parsed, id, payload, maxBytes) }); err != nil {
+	decode := func() { decoded = recordtext.DecodePayload(parsed, id, payload, maxBytes) }
+	if err := c.schemas.Convert(c.caller, decode); err != nil {
 		return nil, err
 	}
 	// What remains is the JSON, and the names of its members, which are collected when it is validated.
@@ -118,7 +126,8 @@ func (c *codec) encode(choice recordtext.SchemaChoice, text []byte) ([]byte, err
 		return nil, err
 	}
 	var encoded []byte
-	busy := c.caller.Convert(func() { encoded, err = recordtext.EncodeJSON(parsed, id, text, choice.Message) })
+	busy := c.schemas.Convert(c.caller,
+		func() { encoded, err = recordtext.EncodeJSON(parsed, id, text, choice.Message) })
 	if err := cmp.Or(busy, err); err != nil {
 		return nil, err
 	}
@@ -135,9 +144,9 @@ func (c *codec) encode(choice recordtext.SchemaChoice, text []byte) ([]byte, err
 // find returns the chosen schema and its id.
 func (c *codec) find(choice recordtext.SchemaChoice) (int32, format.Schema, error) {
 	if choice.Subject != "" {
-		return c.caller.ParsedVersion(choice.Subject, choice.Version)
+		return c.schemas.ParsedVersion(c.caller, choice.Subject, choice.Version)
 	}
-	parsed, err := c.caller.ParsedSchema(choice.ID)
+	parsed, err := c.schemas.ParsedSchema(c.caller, choice.ID)
 	return choice.ID, parsed, err
 }
 

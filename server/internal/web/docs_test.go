@@ -13,7 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/zue-log/zue/net/api"
-	"github.com/zue-log/zue/server/internal/broker"
+	"github.com/zue-log/zue/server/internal/admin"
 	"github.com/zue-log/zue/server/internal/coordinator"
 	"github.com/zue-log/zue/server/internal/limit"
 	"github.com/zue-log/zue/server/internal/quota"
@@ -38,7 +38,7 @@ Each server has these metrics at ` + "`/metrics`, besides the usual `go_*` and `
 // the same type and labels, because an additional label changes the result of queries.
 func TestMetricsReferencePage(t *testing.T) {
 	st := state{limits: limit.New(limit.Plan{}), deadLetters: []coordinator.GroupCount{{}}}
-	st.Busiest = []broker.Load{{}}
+	st.Busiest = []admin.Load{{}}
 	st.BusiestUsers, st.MostRead = []*quota.Counter{{}}, []*quota.Counter{{}}
 	st.Prefixes = []api.QuotaUsage{{Used: new(int64)}}
 	st.dropped = []coordinator.GroupCount{{}}

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"net/http"
 
-	"github.com/zue-log/zue/server/internal/broker"
+	"github.com/zue-log/zue/server/internal/admin"
 )
 
 // health returns the handler of /readyz if ready is true, and of /livez otherwise. It responds with 200, or with 503 if
@@ -18,7 +18,7 @@ func (s *Server) health(ready bool) http.HandlerFunc {
 }
 
 // writeChecks writes the response of a health endpoint. It includes the individual checks only if mayList is true.
-func writeChecks(w http.ResponseWriter, r *http.Request, checks []broker.Check, mayList bool) {
+func writeChecks(w http.ResponseWriter, r *http.Request, checks []admin.Check, mayList bool) {
 	list, code, verdict := "", http.StatusOK, "ok\n"
 	for _, c := range checks {
 		if c.Err != nil {

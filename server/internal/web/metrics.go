@@ -9,7 +9,8 @@ import (
 
 	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/net/api"
-	"github.com/zue-log/zue/server/internal/broker"
+	"github.com/zue-log/zue/server/internal/admin"
+	"github.com/zue-log/zue/server/internal/conn"
 	"github.com/zue-log/zue/server/internal/coordinator"
 	"github.com/zue-log/zue/server/internal/limit"
 	"github.com/zue-log/zue/server/internal/oidc"
@@ -104,9 +105,9 @@ func (m *Metrics) countResponse(status int) { m.responses.WithLabelValues(strcon
 
 // state is the snapshot of the server from which one Prometheus scrape is served.
 type state struct {
-	broker.Usage
+	admin.Usage
 	limits       *limit.Limits
-	sentBytes    uint64
+	conns        conn.Stats
 	transactions txn.Stats
 	sso          oidc.Stats // zero without single sign-on
 
@@ -148,7 +149,7 @@ func (out metricSink) counter(name, help string, value float64) {
 func (s *state) collectPlain(out metricSink) {
 	gauge, counter := out.gauge, out.counter
 	counter("zue_failed_authentications_total", "Authentication attempts with a wrong user name, password or token.",
-		float64(s.Security.FailedAuthentications))
+		float64(s.conns.FailedAuthentications))
 	gauge("zue_oidc_keys_timestamp_seconds",
 		"Last successful fetch of the identity provider's keys, as Unix time; 0 if there was none.",
 		unixSeconds(s.sso.KeysFetched))
@@ -156,7 +157,7 @@ func (s *state) collectPlain(out metricSink) {
 		float64(s.sso.FetchFailures))
 	gauge("zue_unauthenticated_connections",
 		"Connections that have not finished their TLS handshake or authentication.",
-		float64(s.Security.UnauthenticatedConns))
+		float64(s.conns.UnauthenticatedConns))
 	gauge("zue_certificate_expiry_timestamp_seconds",
 		"Earliest expiry of the node's certificate and its CA certificates, as Unix time; 0 without TLS.",
 		unixSeconds(s.Security.FirstExpiry))
@@ -198,7 +199,7 @@ func (s *state) collectPlain(out metricSink) {
 	counter("zue_refused_batches_total",
 		"Batches that were refused because of their contents or a quota. The server's log messages give the reasons.",
 		float64(s.RefusedBatches))
-	counter("zue_sent_bytes_total", "Bytes of all responses to clients.", float64(s.sentBytes))
+	counter("zue_sent_bytes_total", "Bytes of all responses to clients.", float64(s.conns.SentBytes))
 	counter("zue_sent_records_total", "Records in all responses to clients.", float64(s.SentRecords))
 	counter("zue_fetch_redirects_total",
 		"Times that this node has told a Kafka consumer to read a partition from another node.", float64(s.Redirects))
@@ -238,8 +239,8 @@ func (s *state) collectPlain(out metricSink) {
 		float64(s.Transactions.AbortedRanges))
 	gauge("zue_aborted_ranges_limit", "Maximum value of zue_aborted_ranges.", float64(s.Transactions.MaxAbortedRanges))
 	gauge("zue_backups", "Backups in progress.", float64(s.Backups))
-	gauge("zue_backups_limit", "Maximum number of backups in progress.", broker.MaxBackups)
-	gauge("zue_connections", "Client connections.", float64(s.Connections))
+	gauge("zue_backups_limit", "Maximum number of backups in progress.", admin.MaxBackups)
+	gauge("zue_connections", "Client connections.", float64(s.conns.Connections))
 	gauge("zue_connections_limit", "Maximum number of client connections.", float64(s.MaxConnections))
 	gauge("zue_topics", "Number of topics.", float64(s.Topics.Count))
 	gauge("zue_topics_importing", "Topics that are being imported, and refuse producers.", float64(s.Topics.Importing))
@@ -391,7 +392,7 @@ func (s *Server) state() *state {
 	st := &state{
 		Usage:        s.options.Monitor.Usage(metricTopics),
 		limits:       s.options.Limits,
-		sentBytes:    s.options.SentBytes(),
+		conns:        s.options.Connections(),
 		transactions: s.options.Groups.TransactionStats(),
 	}
 	if s.options.SSO != nil {

@@ -114,7 +114,7 @@ func receive(x *session, in *jobsOfGroup) (*struct{}, error) {
 	w.header.Set("Content-Type", jsonType)
 	w.body = append(w.buffer(), `{"deliveries":[`...)
 	separator := ""
-	codec := codec{caller: &x.caller}
+	codec := x.newCodec()
 	for _, p := range got.Partitions {
 		err := p.Records(&x.caller, func(rec *batch.Record, deliveries int) {
 			defer x.Meter.Keep(x.Meter.Taken())

@@ -145,7 +145,7 @@ func (x *session) read(topics []string, s *Selection) (err error) {
 		return err
 	}
 	if !x.wantsStream() {
-		if err := x.caller.CheckReadQuota(); err != nil {
+		if err := x.caller.Rates().CheckRead(); err != nil {
 			return err
 		}
 	}
@@ -159,7 +159,7 @@ func (x *session) read(topics []string, s *Selection) (err error) {
 	if !backward {
 		r.notBefore = r.earliestTime()
 	}
-	r.codec.caller = &x.caller
+	r.codec = x.newCodec()
 	r.afterLastScanned = r.reader.Cursor()
 	if x.wantsStream() {
 		return r.follow()

@@ -34,7 +34,8 @@ func (r *readRequest) compileFilter() error {
 	}
 	// The limit on concurrent conversions bounds the processors and the temporary memory that compiling can take.
 	var err error
-	if busy := r.caller.Convert(func() { r.filter, err = filter.Compile(r.Filter) }); busy != nil {
+	compile := func() { r.filter, err = filter.Compile(r.Filter) }
+	if busy := r.server.options.Schemas.Convert(&r.caller, compile); busy != nil {
 		return busy
 	}
 	if err != nil {
@@ -55,7 +56,7 @@ func (r *readRequest) passesFilter(rec *recordtext.Record) bool {
 	matches, err := r.filter.Matches(rec, filterMeter{r.Meter})
 	// Without this, a user with a small quota could keep the processors busy by filtering tiny records.
 	if excess := r.filter.Steps - freeFilterSteps - sizeOf(&rec.Record); excess > 0 {
-		r.caller.ChargeReadWork(excess)
+		r.caller.Rates().ChargeReadWork(excess)
 	}
 	// With a small --max-memory, the limit for one request can be lower than the filter's own.
 	if errors.Is(err, filter.ErrLimit) || errors.Is(err, errcode.TooLarge) {

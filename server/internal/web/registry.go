@@ -121,6 +121,7 @@ func (x *session) writeJSON(value any) {
 // registryRequest is a request of Confluent's API, with the parameters of its path. Those that it lacks are zero.
 type registryRequest struct {
 	*session
+	schemas     *registry.Service
 	query       url.Values
 	subject     string
 	version, id int32
@@ -132,7 +133,7 @@ type registryHandler func(*registryRequest) (any, error)
 // ServeHTTP implements http.Handler.
 func (handler registryHandler) ServeHTTP(_ http.ResponseWriter, request *http.Request) {
 	x := sessionOf(request.Context())
-	r := &registryRequest{session: x}
+	r := &registryRequest{session: x, schemas: x.server.options.Schemas}
 	if x.failure = r.parseURL(); x.failure != nil {
 		return
 	}

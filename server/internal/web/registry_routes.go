@@ -64,7 +64,7 @@ func (r *registryRequest) present(s api.Schema, err error) (confluentSchema, err
 	if err != nil {
 		return confluentSchema{}, err
 	}
-	text, err := r.caller.RenderSchema(s, strings.ToLower(r.query.Get("format")))
+	text, err := r.schemas.RenderSchema(&r.caller, s, strings.ToLower(r.query.Get("format")))
 	return confluentSchema{
 		Subject: s.Subject, Version: s.Version, ID: s.ID, Deleted: s.Deleted,
 		Type: s.Type, References: s.References, Metadata: s.Metadata, Text: text,
@@ -129,21 +129,21 @@ func listSchemaTypes(*registryRequest) (any, error) {
 }
 
 func getSchema(r *registryRequest) (any, error) {
-	s, err := r.present(r.caller.Schema(api.SchemaID{ID: r.id, Subject: r.subject}))
+	s, err := r.present(r.schemas.Schema(&r.caller, api.SchemaID{ID: r.id, Subject: r.subject}))
 	// Confluent never repeats the id. But its Python client caches a response with a subject as that subject's version,
 	// and then fails to serialize if the id is missing.
 	if r.subject == "" {
 		s.ID, s.Subject, s.Version, s.Deleted = 0, "", 0, false
 	}
 	if err == nil && r.flag("fetchMaxId") {
-		s.MaxID, err = r.caller.MaxSchemaID()
+		s.MaxID, err = r.schemas.MaxSchemaID(&r.caller)
 	}
 	return s, err
 }
 
 func getVersion(r *registryRequest) (any, error) {
 	query := api.VersionQuery{Subject: r.subject, Version: r.version, Deleted: r.flag("deleted")}
-	return r.present(r.caller.SchemaVersion(query))
+	return r.present(r.schemas.SchemaVersion(&r.caller, query))
 }
 
 // onlyText returns a handler that responds with the bare text of the schema that get returns.
@@ -176,7 +176,8 @@ func (r *registryRequest) versionsWithPrefix(choose registry.Selector) ([]*regis
 	if strings.HasPrefix(prefix, ":.") {
 		return nil, registry.CheckSubject(prefix)
 	}
-	versions, err := r.caller.SelectVersions(func(name string) bool { return strings.HasPrefix(name, prefix) }, choose)
+	versions, err := r.schemas.SelectVersions(&r.caller,
+		func(name string) bool { return strings.HasPrefix(name, prefix) }, choose)
 	return r.filter(versions), err
 }
 
@@ -204,12 +205,14 @@ func listSchemas(r *registryRequest) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	versions = slices.DeleteFunc(versions, func(v *registry.Version) bool { return !r.caller.MaySeeSchemas(v.Subject) })
-	return nil, writeList(r, versions, func(v *registry.Version) (any, error) { return r.present(r.caller.SchemaOf(v)) })
+	versions = slices.DeleteFunc(versions,
+		func(v *registry.Version) bool { return !registry.MaySeeSchemas(&r.caller, v.Subject) })
+	return nil, writeList(r, versions,
+		func(v *registry.Version) (any, error) { return r.present(r.schemas.SchemaOf(&r.caller, v)) })
 }
 
 func listVersions(r *registryRequest) (any, error) {
-	versions, err := r.caller.SubjectVersions(r.subject, r.flag("deleted") || r.flag("deletedOnly"))
+	versions, err := r.schemas.SubjectVersions(&r.caller, r.subject, r.flag("deleted") || r.flag("deletedOnly"))
 	if err != nil {
 		return nil, err
 	}
@@ -217,7 +220,7 @@ func listVersions(r *registryRequest) (any, error) {
 }
 
 func listSubjectsOfSchema(r *registryRequest) (any, error) {
-	uses, err := r.caller.SchemaUses(api.SchemaID{ID: r.id, Subject: r.subject})
+	uses, err := r.schemas.SchemaUses(&r.caller, api.SchemaID{ID: r.id, Subject: r.subject})
 	if err != nil {
 		return nil, err
 	}
@@ -226,7 +229,7 @@ func listSubjectsOfSchema(r *registryRequest) (any, error) {
 }
 
 func listVersionsOfSchema(r *registryRequest) (any, error) {
-	uses, err := r.caller.SchemaUses(api.SchemaID{ID: r.id, Subject: r.subject})
+	uses, err := r.schemas.SchemaUses(&r.caller, api.SchemaID{ID: r.id, Subject: r.subject})
 	if err != nil {
 		return nil, err
 	}
@@ -236,7 +239,7 @@ func listVersionsOfSchema(r *registryRequest) (any, error) {
 }
 
 func listReferrers(r *registryRequest) (any, error) {
-	referrers, err := r.caller.Referrers(r.subject, r.version)
+	referrers, err := r.schemas.Referrers(&r.caller, r.subject, r.version)
 	ids := []int32{}
 	for _, v := range referrers {
 		ids = append(ids, v.ID)
@@ -250,7 +253,7 @@ func lookupSchema(r *registryRequest) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	return r.present(r.caller.LookupSchema(in, r.flag("deleted")))
+	return r.present(r.schemas.LookupSchema(&r.caller, in, r.flag("deleted")))
 }
 
 func addVersion(r *registryRequest) (any, error) {
@@ -260,7 +263,7 @@ func addVersion(r *registryRequest) (any, error) {
 	}
 	if refusal := r.checkWritable(); refusal != nil {
 		// Serializers register their schema at each start, which changes nothing if the subject has it.
-		s, err := r.caller.LookupSchema(in, false)
+		s, err := r.schemas.LookupSchema(&r.caller, in, false)
 		missing := errors.Is(err, errcode.UnknownSubject) || errors.Is(err, errcode.UnknownSchema)
 		if missing || in.ID != 0 || in.Version != 0 {
 			return nil, refusal
@@ -281,7 +284,7 @@ func checkCompatibility(r *registryRequest) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	found, err := r.caller.CheckSchema(in, r.version)
+	found, err := r.schemas.CheckSchema(&r.caller, in, r.version)
 	if !r.flag("verbose") {
 		return map[string]any{"is_compatible": len(found) == 0}, err
 	}
@@ -325,7 +328,7 @@ type confluentMode struct {
 func (r *registryRequest) inherits() bool { return r.subject == "" || r.flag("defaultToGlobal") }
 
 func getConfig(r *registryRequest) (any, error) {
-	s, err := r.caller.SchemaSettings(api.SchemaScope{Subject: r.subject})
+	s, err := r.schemas.SchemaSettings(&r.caller, api.SchemaScope{Subject: r.subject})
 	switch {
 	case err != nil:
 		return nil, err
@@ -339,7 +342,7 @@ func getConfig(r *registryRequest) (any, error) {
 }
 
 func getMode(r *registryRequest) (any, error) {
-	s, err := r.caller.SchemaSettings(api.SchemaScope{Subject: r.subject})
+	s, err := r.schemas.SchemaSettings(&r.caller, api.SchemaScope{Subject: r.subject})
 	if err == nil && !r.inherits() && s.Own.Mode == "" && s.Effective.Mode != api.ModeReadOnlyOverride {
 		return nil, errcode.New(noSubjectMode, "subject %q does not have subject-level mode configured", r.subject)
 	}

@@ -11,7 +11,7 @@ import (
 	dto "github.com/prometheus/client_model/go"
 
 	"github.com/zue-log/zue/internal/program"
-	"github.com/zue-log/zue/server/internal/broker"
+	"github.com/zue-log/zue/server/internal/admin"
 )
 
 // The console's charts show one hour of statistics, with one sample for each interval.
@@ -102,7 +102,7 @@ type counts struct {
 type userBytes struct{ appended, read int64 }
 
 // readCounts returns a snapshot of the counters and of the latency histogram.
-func readCounts(m *Metrics, traffic broker.Traffic) counts {
+func readCounts(m *Metrics, traffic admin.Traffic) counts {
 	value := func(p prometheus.Metric) *dto.Metric {
 		var d dto.Metric
 		_ = p.Write(&d) // never fails for these types

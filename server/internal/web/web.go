@@ -29,6 +29,7 @@ import (
 
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/transport"
+	"github.com/zue-log/zue/server/internal/admin"
 	"github.com/zue-log/zue/server/internal/auth"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/conn"
@@ -36,6 +37,7 @@ import (
 	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/limit"
 	"github.com/zue-log/zue/server/internal/oidc"
+	"github.com/zue-log/zue/server/internal/registry"
 )
 
 const (
@@ -64,12 +66,14 @@ const (
 //go:embed page
 var page embed.FS
 
-// Monitor provides the node's health checks and statistics. Unlike a [broker.Caller], it checks no permissions and
-// gives no access to records.
+// Monitor provides the node's status, health checks and statistics. Only the methods that take a caller check
+// permissions, and none gives access to records.
 type Monitor interface {
-	Health(ready bool) []broker.Check
-	Usage(busiestTopics int) broker.Usage
-	Traffic() broker.Traffic
+	Status(*broker.Caller) (api.Status, error)
+	CheckMayMonitor(*broker.Caller) error
+	Health(ready bool) []admin.Check
+	Usage(busiestTopics int) admin.Usage
+	Traffic() admin.Traffic
 }
 
 // Addresses provides the addresses that this node advertises, and the address at which to dial another node.
@@ -89,8 +93,9 @@ type Options struct {
 	// Operations become routes of the API.
 	Operations []*broker.Operation
 	Groups     *coordinator.Coordinator
-	// SentBytes returns the bytes of all responses to clients.
-	SentBytes func() uint64
+	Schemas    *registry.Service
+	// Connections returns the statistics of all client connections.
+	Connections func() conn.Stats
 	// Metrics feed the console's charts and, together with the server's current state, /metrics.
 	Metrics *Metrics
 	// SSO is the identity provider, or nil.
@@ -267,7 +272,7 @@ func (s *Server) metrics() http.HandlerFunc {
 		Timeout:             scrapeTimeout,
 	})
 	return s.throttled(func(x *session) {
-		if x.failure = x.caller.CheckMayMonitor(); x.failure == nil {
+		if x.failure = s.options.Monitor.CheckMayMonitor(&x.caller); x.failure == nil {
 			handler.ServeHTTP(&x.out, x.request)
 		}
 	})

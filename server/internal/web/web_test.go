@@ -15,7 +15,7 @@ import (
 	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/internal/recordtext"
 	"github.com/zue-log/zue/net/api"
-	"github.com/zue-log/zue/server/internal/broker"
+	"github.com/zue-log/zue/server/internal/admin"
 	"github.com/zue-log/zue/server/internal/coordinator"
 	"github.com/zue-log/zue/server/internal/limit"
 	"github.com/zue-log/zue/server/internal/quota"
@@ -106,7 +106,7 @@ func TestHistory(t *testing.T) {
 	var users quota.Counters
 	users.Of("idle").BytesIn.Add(500)
 	users.Of("shop").BytesIn.Add(1000)
-	before := readCounts(m, broker.Traffic{ReadRecords: 5, ReadBytes: 500, Users: users.Busiest(10)})
+	before := readCounts(m, admin.Traffic{ReadRecords: 5, ReadBytes: 500, Users: users.Busiest(10)})
 	users.Of("shop").BytesIn.Add(100)
 	users.Of("new").BytesOut.Add(3000)
 	for range 98 {
@@ -114,7 +114,7 @@ func TestHistory(t *testing.T) {
 	}
 	m.Appended(2, 100, 100*time.Millisecond)
 	m.Appended(2, 100, 100*time.Millisecond)
-	after := readCounts(m, broker.Traffic{ReadRecords: 35, ReadBytes: 3500, Users: users.Busiest(10)})
+	after := readCounts(m, admin.Traffic{ReadRecords: 35, ReadBytes: 3500, Users: users.Busiest(10)})
 	now := time.Now()
 	s := newSample(now, 10*time.Second, &before, &after)
 	require.InDelta(t, 20, s.Records, 0.01)
@@ -137,16 +137,16 @@ func TestHistory(t *testing.T) {
 }
 
 func TestHealth(t *testing.T) {
-	get := func(path string, checks ...broker.Check) string {
+	get := func(path string, checks ...admin.Check) string {
 		w := httptest.NewRecorder()
 		writeChecks(w, httptest.NewRequest(http.MethodGet, path, nil), checks, true)
 		return fmt.Sprint(w.Code, " ", w.Body)
 	}
-	disk := broker.Check{Name: "disk"}
+	disk := admin.Check{Name: "disk"}
 	require.Equal(t, "200 ok\n", get("/", disk))
 	require.Equal(t, "200 [+] disk: ok\nok\n", get("/?verbose", disk))
 	require.Equal(t, "503 [+] disk: ok\n[-] leader: unexpected EOF\nfailed\n",
-		get("/", disk, broker.Check{Name: "leader", Err: io.ErrUnexpectedEOF}))
+		get("/", disk, admin.Check{Name: "leader", Err: io.ErrUnexpectedEOF}))
 }
 
 // Clients store cursors, so their text must not change.

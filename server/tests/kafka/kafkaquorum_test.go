@@ -106,7 +106,7 @@ func TestSizesForClientThatHasGone(t *testing.T) {
 	addr, s, _ := servertest.Start(t, storage.Options{})
 	require.NoError(t, servertest.CommitOffset(t, servertest.Dial(t, addr), "g", 1))
 	caller := s.Broker.System()
-	inventory, err := caller.Inventory(api.PermissionDescribe)
+	inventory, err := s.Admin.Topics.Inventory(&caller, api.PermissionDescribe)
 	require.NoError(t, err)
 	compacted, _ := inventory.Topic(wire.OffsetsTopic)
 	size, err := inventory.Size(compacted, 0)

@@ -296,13 +296,11 @@ func TestPanicEndsOneConnection(t *testing.T) {
 	var broken atomic.Bool
 	o := storage.Options{Logger: slog.New(slog.NewTextHandler(&log, nil))}
 	addr, s, _ := servertest.Start(t, o, func(s *broker.Options) {
-		describe := s.Describe
-		s.Describe = func(st *api.Status) {
+		servertest.DuringStatus(s, func() {
 			if broken.Load() {
 				panic("planted")
 			}
-			describe(st)
-		}
+		})
 	})
 	broken.Store(true)
 	own, other := servertest.NewPeer(t, addr), servertest.NewPeer(t, addr)
@@ -360,13 +358,11 @@ func TestAbandonedHTTPRequests(t *testing.T) {
 	var blocked atomic.Bool
 	resume := make(chan struct{})
 	addr, _, _ := servertest.Start(t, storage.Options{}, func(s *broker.Options) {
-		describe := s.Describe
-		s.Describe = func(st *api.Status) {
+		servertest.DuringStatus(s, func() {
 			if blocked.Load() {
 				<-resume
 			}
-			describe(st)
-		}
+		})
 	})
 	defer close(resume)
 	blocked.Store(true)

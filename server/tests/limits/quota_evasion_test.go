@@ -231,6 +231,6 @@ func TestQuotaCountsTheOverheadOfBatches(t *testing.T) {
 		}
 	}
 	require.Equal(t, 10, accepted)
-	require.EqualValues(t, 50, c.Led.Instance().Broker.Usage(1).RefusedBatches)
+	require.EqualValues(t, 50, c.Led.Instance().Admin.Monitor.Usage(1).RefusedBatches)
 	require.Contains(t, root.Want(http.StatusOK, "GET /v1/quotas", ""), `"used":1760`)
 }

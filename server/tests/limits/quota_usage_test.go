@@ -35,6 +35,6 @@ func TestQuotaReportsWhatItEnforces(t *testing.T) {
 	p.Trim("b", 0, 1000)
 	servertest.SetQuota(t, c.Root, api.QuotaEntity{Prefix: "b"}, api.StoredBytes, testValueBytes)
 	c.Eventually("the usage of the large record", func() error {
-		return servertest.ErrorUnless(*c.Led.Instance().Broker.Usage(1).Prefixes[1].Used > testValueBytes)
+		return servertest.ErrorUnless(*c.Led.Instance().Admin.Monitor.Usage(1).Prefixes[1].Used > testValueBytes)
 	})
 }

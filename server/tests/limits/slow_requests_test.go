@@ -97,13 +97,11 @@ func TestScrapesOfOneUser(t *testing.T) {
 	resume := make(chan struct{})
 	c := servertest.StartSecure(t, 1, false, func(s *broker.Options) {
 		s.Limits.Timeouts.Unauthenticated = time.Hour // all authentications wait for each other
-		describe := s.Describe
-		s.Describe = func(st *api.Status) {
+		servertest.DuringStatus(s, func() {
 			if blocked.Load() {
 				<-resume
 			}
-			describe(st)
-		}
+		})
 	})
 	require.NoError(t, c.Root.AssignRole(t.Context(), "reader", api.MonitorRole))
 	scrape := func(user string) int {

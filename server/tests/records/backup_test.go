@@ -14,6 +14,7 @@ import (
 
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/server/internal/admin"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/servertest"
 	"github.com/zue-log/zue/storage"
@@ -115,13 +116,13 @@ func TestServerEndsBackups(t *testing.T) {
 			p.Send(read)
 			require.Equal(t, wire.TypeSnapshotReadResponse, p.Frame().Type)
 		}
-		require.Eventually(t, func() bool { return s.Broker.Usage(1).Backups == 0 }, time.Minute, 10*time.Millisecond)
+		require.Eventually(t, func() bool { return s.Admin.Monitor.Usage(1).Backups == 0 }, time.Minute, 10*time.Millisecond)
 		p.Send(read)
 		require.Contains(t, p.Refused(wire.CodeOverloaded), "has read nothing for 200ms")
 
 		p.Snapshot()
 		tight.Store(true)
-		require.Eventually(t, func() bool { return s.Broker.Usage(1).Backups == 0 }, time.Minute, 10*time.Millisecond)
+		require.Eventually(t, func() bool { return s.Admin.Monitor.Usage(1).Backups == 0 }, time.Minute, 10*time.Millisecond)
 		p.Send(read)
 		require.Contains(t, p.Refused(wire.CodeOverloaded), "almost full")
 		p.Send(wire.SnapshotRequest{})
@@ -133,7 +134,7 @@ func TestBackupsAreBounded(t *testing.T) {
 	t.Parallel()
 	addr, s, _ := servertest.Start(t, storage.Options{})
 	var peers []*servertest.Peer
-	for range broker.MaxBackups {
+	for range admin.MaxBackups {
 		p := servertest.NewPeer(t, addr)
 		p.Snapshot()
 		peers = append(peers, p)
@@ -142,8 +143,8 @@ func TestBackupsAreBounded(t *testing.T) {
 	p.Send(wire.SnapshotRequest{})
 	require.Contains(t, p.Refused(wire.CodeOverloaded), "4 backups")
 	require.NoError(t, peers[0].Conn.Close())
-	require.Eventually(t, func() bool { return s.Broker.Usage(1).Backups < broker.MaxBackups }, time.Minute,
+	require.Eventually(t, func() bool { return s.Admin.Monitor.Usage(1).Backups < admin.MaxBackups }, time.Minute,
 		10*time.Millisecond)
 	p.Snapshot()
-	require.EqualValues(t, broker.MaxBackups, s.Broker.Usage(1).Backups)
+	require.EqualValues(t, admin.MaxBackups, s.Admin.Monitor.Usage(1).Backups)
 }

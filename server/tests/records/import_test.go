@@ -91,7 +91,7 @@ func TestSizeAfterTrim(t *testing.T) {
 	first, second := sparse.Batch(p.Number(), 0, 0, 1), sparse.Batch(p.Number(), 2, 10, 11)
 	require.NoError(t, c.Import(t.Context(), first, second))
 	caller := s.Broker.System()
-	inventory, err := caller.Inventory(api.PermissionDescribe)
+	inventory, err := s.Admin.Topics.Inventory(&caller, api.PermissionDescribe)
 	require.NoError(t, err)
 	topic, _ := inventory.Topic("orders")
 	for _, step := range []struct{ before, bytes int }{

@@ -17,6 +17,7 @@ import (
 
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/server/internal/admin"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/servertest"
@@ -257,8 +258,8 @@ func TestRefusalAfterAChangeOfLeader(t *testing.T) {
 	n.Dial().ReadIndex() // it knows the leader
 	// The node refuses these as it would if it had led until now.
 	system := n.Instance().Broker.System()
-	trim := broker.Trim{Partition: broker.Numbered(0)}
-	system.Trim(&trim)
+	trim := admin.Trim{Partition: broker.Numbered(0)}
+	n.Instance().Admin.Topics.Trim(&system, &trim)
 	removed := n.Instance().Broker.Error(n.Instance().Node.Remove(t.Context(), 3))
 	for _, err := range []error{trim.Err, removed} {
 		require.Equal(t, led.Address, errcode.Of(err).Leader)

@@ -79,7 +79,7 @@ func TestFailedRepairIsReported(t *testing.T) {
 		n.Shutdown()
 	}
 	servertest.Damage(t, led.Dir)
-	led.Instance().Broker.Scrub()
+	led.Instance().Admin.Monitor.Scrub()
 	require.Eventually(t, func() bool { return led.Status().Cluster.Damaged == 0 && led.Instance().Node.Damage() == 0 },
 		servertest.Patience, 5*time.Millisecond)
 	require.Contains(t, strings.Join(led.Status().Warnings, "\n"), "could not repair")

@@ -62,7 +62,7 @@ func TestRulesForRecords(t *testing.T) {
 	offset, err := p.Append(t.Context(), []byte{}, nil)
 	require.NoError(t, err)
 	require.Zero(t, offset)
-	require.EqualValues(t, 4, n.Instance().Broker.Usage(1).RefusedBatches)
+	require.EqualValues(t, 4, n.Instance().Admin.Monitor.Usage(1).RefusedBatches)
 }
 
 func TestRefusalsAreLogged(t *testing.T) {

@@ -40,7 +40,7 @@ func TestAuditLogSurvivesTheLeader(t *testing.T) {
 	a.With("Authorization", "Bearer misplaced-secret").Want(401, "GET /v1/topics", "")
 	a.With("Authorization", "Basic cm9vdDp3cm9uZw==").Want(401, "GET /v1/topics", "") // root:wrong
 	// the follower's events wait for the next leader
-	require.NoError(t, c.Led.Instance().Broker.FlushAudit(t.Context()))
+	require.NoError(t, c.Led.Instance().Broker.Audit.Flush(t.Context()))
 	c.Led.Shutdown()
 	c.Led = c.Leader()
 	require.Error(t, c.Kafka("reader", kgo.DisableIdempotentWrite()).
@@ -165,7 +165,7 @@ func TestAuditLogOnFullDisk(t *testing.T) {
 
 	node.space.Store(uint32(core.SpaceForReserved))
 	before := len(c.ReadAudit(wire.AuditTopic))
-	require.ErrorIs(t, c.Led.Instance().Broker.FlushAudit(t.Context()), core.ErrDiskFull)
+	require.ErrorIs(t, c.Led.Instance().Broker.Audit.Flush(t.Context()), core.ErrDiskFull)
 	require.Contains(t, fmt.Sprint(c.Logged("audit record lost")), "authentication")
 	require.Regexp(t, `zue_audit_lost_records_total [1-9]`, root.Want(200, "GET /metrics", ""))
 	root.Want(507, "POST /v1/topics", `{"name":"new"}`)
@@ -220,7 +220,7 @@ func TestRescueWithoutQuorumIsAuditedLater(t *testing.T) {
 	require.Len(t, c.Logged("audit record postponed"), 4)
 	require.Contains(t, servertest.NewAPI(t, c.Led.Address).As("root").Want(200, "GET /metrics", ""),
 		"zue_audit_pending_records 4\n")
-	require.Error(t, c.Led.Instance().Broker.FlushAudit(t.Context()))
+	require.Error(t, c.Led.Instance().Broker.Audit.Flush(t.Context()))
 	node.degraded.Store(false)
 	require.Subset(t, servertest.AuditSummaries(c.AuditRecords(wire.AuditTopic)), []string{
 		"root: backup started requested map[node:1]",
@@ -236,7 +236,7 @@ func TestShutdownWithoutQuorumLogsAuditRecords(t *testing.T) {
 		o.AuditInterval = time.Hour
 	})
 	node.degraded.Store(true)
-	require.Error(t, c.Led.Instance().Broker.FlushAudit(t.Context()))
+	require.Error(t, c.Led.Instance().Broker.Audit.Flush(t.Context()))
 	require.Empty(t, c.Logged("audit record lost"))
 	c.ConnectAs(c.Led, "reader")
 	c.Led.Shutdown()
@@ -302,6 +302,6 @@ func TestClusterWithoutUsersHasNoAuditLog(t *testing.T) {
 	admin := servertest.Connect(t, n.Address, servertest.WithKey(t, n.Dir, nil))
 	require.NoError(t, admin.CreateTopics(t.Context(), 1, "orders"))
 	require.Error(t, admin.Grant(t.Context(), "User:*", api.ACL{Permission: api.PermissionRead, Pattern: "orders"}))
-	require.NoError(t, n.Instance().Broker.FlushAudit(t.Context()))
+	require.NoError(t, n.Instance().Broker.Audit.Flush(t.Context()))
 	require.Equal(t, 2, n.Status().Topics.Count)
 }

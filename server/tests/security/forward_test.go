@@ -1,9 +1,11 @@
 package security_test
 
 import (
+	"context"
 	"encoding/json"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -13,7 +15,9 @@ import (
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/scram"
 	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/server"
+	"github.com/zue-log/zue/server/internal/admin"
 	"github.com/zue-log/zue/server/internal/auth"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/errcode"
@@ -93,17 +97,32 @@ func TestInvalidNamesAreNotForwarded(t *testing.T) {
 // A panic in a forwarded request fails that request, and the leader continues.
 func TestPanicInForwardedRequest(t *testing.T) {
 	t.Parallel()
-	k := servertest.StartCluster(t, 3)
+	var broken atomic.Bool
+	k := servertest.StartCluster(t, 3, func(o *server.MemberOptions) {
+		servertest.TuneBroker(o, func(b *broker.Options) { b.Node = panickingNode{b.Node, &broken} })
+	})
 	k.AwaitWhole(0)
 	led := k.Leader()
-	follower, b := k.Followers(led)[0].Instance().Cluster, led.Instance().Broker
-	keys := b.Keys
-	b.Keys = nil // a change of a user looks at them first
-	response, err := follower.Forward(t.Context(), led.ID, forgedUser(t))
-	b.Keys = keys
+	follower := k.Followers(led)[0].Instance().Cluster
+	broken.Store(true)
+	response, err := follower.Forward(t.Context(), led.ID, []byte(`{"operation":"producer.id","argument":""}`))
+	broken.Store(false)
 	require.NoError(t, err)
 	require.Contains(t, string(response), "panic")
 	require.EqualValues(t, 1, led.Instance().Reached("panic"))
+}
+
+// panickingNode panics in an append while it is broken.
+type panickingNode struct {
+	broker.Node
+	broken *atomic.Bool
+}
+
+func (n panickingNode) Append(ctx context.Context, a *core.Append) error {
+	if n.broken.Load() {
+		panic("planted")
+	}
+	return n.Node.Append(ctx, a)
 }
 
 // A follower may lag far behind, so the leader checks the permissions for a forwarded request again. Here, the callers
@@ -123,20 +142,20 @@ func TestLeaderChecksPermissionsOfForwardedRequests(t *testing.T) {
 		})
 		return caller
 	}
-	admin, grant := servertest.Connect(t, led.Address, servertest.WithKey(t, led.Dir, nil)),
+	root, grant := servertest.Connect(t, led.Address, servertest.WithKey(t, led.Dir, nil)),
 		api.ACL{Permission: api.PermissionAdmin, Pattern: "orders"}
-	require.NoError(t, admin.CreateTopics(ctx, 1, "orders"))
+	require.NoError(t, root.CreateTopics(ctx, 1, "orders"))
 	orders, _ := led.Instance().Node.Catalog().Lookup("orders")
 	callers := map[string]broker.Caller{"anonymous": caller(auth.Identity{})}
-	require.NoError(t, admin.AddUser(ctx, "root", servertest.PasswordOf("root")))
+	require.NoError(t, root.AddUser(ctx, "root", servertest.PasswordOf("root")))
 	c.AwaitWhole(led.Status().EndOffset)
 	for _, user := range []string{"deleted", "revoked"} {
-		require.NoError(t, admin.AddUser(ctx, user, servertest.PasswordOf(user)))
-		require.NoError(t, admin.Grant(ctx, "User:"+user, grant))
+		require.NoError(t, root.AddUser(ctx, user, servertest.PasswordOf(user)))
+		require.NoError(t, root.Grant(ctx, "User:"+user, grant))
 		callers[user] = caller(auth.Identity{Name: user, Exists: true, Certified: true})
 	}
-	require.NoError(t, admin.DeleteUser(ctx, "deleted"))
-	require.NoError(t, admin.Revoke(ctx, "User:revoked", grant))
+	require.NoError(t, root.DeleteUser(ctx, "deleted"))
+	require.NoError(t, root.Revoke(ctx, "User:revoked", grant))
 
 	body := batch.Append(nil, []batch.Record{{Value: []byte("v")}}, 1)
 	for name, want := range map[string]error{
@@ -147,7 +166,7 @@ func TestLeaderChecksPermissionsOfForwardedRequests(t *testing.T) {
 			To: broker.Numbered(orders.Partitions[0]), Body: body, Checksum: batch.Checksum(body),
 		}})
 		require.ErrorIs(t, err, want, "append of the %s user", name)
-		err = stale.ChangeTopics([]broker.Change{{Op: api.DeleteTopic, Name: "orders"}}, false)
+		err = follower.Admin.Topics.Change(&stale, []admin.Change{{Op: api.DeleteTopic, Name: "orders"}}, false)
 		require.ErrorIs(t, err, want, "deletion by the %s user", name)
 	}
 }

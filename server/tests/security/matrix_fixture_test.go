@@ -55,7 +55,7 @@ func startMatrixServer(t *testing.T) *matrixServer {
 func (s *matrixServer) changeUsers(t *testing.T, changes ...auth.UserChange) {
 	system := s.node.Instance().Broker.System()
 	defer system.Meter.Close()
-	require.NoError(t, system.ChangeUsers(changes...))
+	require.NoError(t, s.node.Instance().Admin.Users.Change(&system, changes...))
 }
 
 // matrixFixture has the resources for one trial of a row. It creates each one when its variable is first used.

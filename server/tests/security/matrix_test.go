@@ -207,7 +207,7 @@ func (x *matrixTrial) requireRefused(permissions []string) {
 
 // takeAuditedRefusals returns the refusals that the server has counted for the audit log since the last call.
 func (x *matrixTrial) takeAuditedRefusals() []audit.Record {
-	tally := x.node.Instance().Broker.AuditTally()
+	tally := &x.node.Instance().Broker.Audit.Tally
 	tally.EndWindow()
 	return slices.DeleteFunc(tally.Take(1), func(r audit.Record) bool { return r.Outcome != audit.Denied })
 }

@@ -100,7 +100,7 @@ func TestHintsOfTopics(t *testing.T) {
 		{"delete *", "alter-configs *"},
 		{"admin *", "admin " + wire.AuditTopic},
 	}, func(x *hintTrial) {
-		require.NoError(x.t, x.node.Instance().Broker.FlushAudit(x.t.Context()))
+		require.NoError(x.t, x.node.Instance().Broker.Audit.Flush(x.t.Context()))
 		listed := hints[api.TopicList](x, "/v1/topics?search=$topic").Topics
 		listed = append(listed, hints[api.TopicList](x, "/v1/topics?search=_").Topics...)
 		listed = append(listed, hints[api.TopicList](x, "/v1/topics?search=default").Topics...)
@@ -187,7 +187,7 @@ func TestHintsOfTheCluster(t *testing.T) {
 		{"read " + wire.AuditTopic},
 		{"read " + wire.AccessAuditTopic},
 	}, func(x *hintTrial) {
-		require.NoError(x.t, x.node.Instance().Broker.FlushAudit(x.t.Context()))
+		require.NoError(x.t, x.node.Instance().Broker.Audit.Flush(x.t.Context()))
 		may := hints[struct{ Permissions map[string]bool }](x, "/v1/cluster").Permissions
 		require.Len(x.t, may, 7)
 		x.agrees(may["administer"], "GET /v1/node/hash?offset=0", "")

@@ -145,7 +145,7 @@ func addManyUsers(c *servertest.SecureCluster, count int) {
 		}
 	}
 	for part := range slices.Chunk(changes, 10_000) {
-		require.NoError(c.T, system.ChangeUsers(part...))
+		require.NoError(c.T, c.Led.Instance().Admin.Users.Change(&system, part...))
 	}
 }
 

@@ -56,7 +56,8 @@ func TestAuthByToken(t *testing.T) {
 	require.False(t, users.Authorize(ctx, &session.Identity).Allows(api.PermissionRead, "theirs"))
 	require.Zero(t, testing.AllocsPerRun(1000, func() { users.Authorize(ctx, &session.Identity) }))
 	caller := follower.Instance().Broker.As(&session.Identity, new(limit.Meter))
-	require.ErrorIs(t, caller.ChangeUsers(auth.UserChange{Op: auth.UserCreateToken, Name: "reader"}),
+	require.ErrorIs(t, follower.Instance().Admin.Users.Change(&caller,
+		auth.UserChange{Op: auth.UserCreateToken, Name: "reader"}),
 		errcode.ClusterForbidden)
 
 	require.NoError(t, c.Root.RevokeToken(ctx, "reader", id))
