@@ -14,7 +14,7 @@ func TestNoLayerReachesThroughTheBroker(t *testing.T) {
 	wholeBroker := regexp.MustCompile(`^broker\.Broker$`)
 	forbidden := map[string]*regexp.Regexp{
 		"kafka": wholeBroker, "native": wholeBroker, "web": wholeBroker,
-		"coordinator": regexp.MustCompile(`\b(b|broker)\.(Options|Node|Log|Cluster|Users|Keys)$`),
+		"coordinator": regexp.MustCompile(`\b(b|broker)\.(Options|Node|Log|Catalog|Cluster|Users)$`),
 	}
 	for layer, pattern := range forbidden {
 		eachFile(t, "server/internal/"+layer, func(_ string, f *ast.File, at func(ast.Node) token.Position) {
