@@ -131,3 +131,43 @@ func TestKeyStaysDeletedAfterChangeOfPolicy(t *testing.T) {
 	require.NotContains(t, n.records(), "gone:3", "the deleted key is back")
 	require.Contains(t, h.away.records(), "late:1", "no node had compacted this far")
 }
+
+// A node that is behind must replace all segments before a damaged one. It copies each intact segment only once,
+// however many are damaged, and in whichever order it finds the damage.
+func TestNodeBehindCopiesEachSegmentOnce(t *testing.T) {
+	for name, damagedIndexes := range map[string]func(*forgetful) []uint64{
+		"oldest first": func(h *forgetful) []uint64 { return []uint64{h.kept, h.tombstone, h.tombstone + 60} },
+		"newest first": func(h *forgetful) []uint64 { return []uint64{h.tombstone + 60, h.kept} },
+		"mixed":        func(h *forgetful) []uint64 { return []uint64{h.tombstone, h.kept, h.tombstone + 60} },
+	} {
+		t.Run(name, func(t *testing.T) {
+			h := startForgetful(t)
+			h.tick(nil, 20)
+			h.cleanLeader()
+			h.away.rewrite(h.limits().CleanableUpTo)
+
+			copied := map[uint64]bool{} // by the last index of a segment
+			for _, index := range damagedIndexes(h) {
+				require.True(t, h.away.core.CompactionLags())
+				damaged, _ := h.away.log.SealedFrom(index)
+				requested := map[uint64]bool{}
+				h.intercept = func(m *core.Message) bool {
+					if m.Kind == core.KindStateTransfer {
+						requested[m.LastIndex] = true
+					}
+					return false
+				}
+				h.away.corrupt(index, false)
+				h.heal()
+				for end := range requested {
+					again := copied[end] && end != damaged.EndLogPos.Index
+					require.False(t, again, "the repair of entry %d has copied the segment up to %d again", index, end)
+					copied[end] = true
+				}
+				require.Contains(t, h.away.records(), "kept:1")
+				require.NotContains(t, h.away.records(), "gone:3")
+			}
+			require.GreaterOrEqual(t, len(copied), 3)
+		})
+	}
+}

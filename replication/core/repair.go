@@ -184,20 +184,6 @@ func (r *repairs) add(e *storage.CorruptionError, tick uint64) {
 	}
 }
 
-// take removes a corruption from the queue, and returns it: the one that has waited longest or, if lastFirst is true,
-// the one with the highest entry index.
-func (r *repairs) take(lastFirst bool) *storage.CorruptionError {
-	next := 0
-	for i, e := range r.waiting {
-		if lastFirst && e.Index > r.waiting[next].Index {
-			next = i
-		}
-	}
-	e := r.waiting[next]
-	r.waiting = slices.Delete(r.waiting, next, next+1)
-	return e
-}
-
 // Damaged reports damage in the node's log. The core repairs it with copies from another member. If that fails, it
 // ignores this damage for ten election timeouts, and tries again when it is reported after that.
 func (c *Core) Damaged(e *storage.CorruptionError) {
@@ -223,10 +209,8 @@ func (c *Core) startRepair() {
 	if c.repairs.current != nil || len(c.repairs.waiting) == 0 {
 		return
 	}
-	// A node whose compaction lags must also replace all segments before a damaged one. If it begins with the last
-	// damage, it copies its log once instead of once for each damage.
-	lastFirst := c.CompactionLags()
-	c.repairs.current = &repairJob{damage: c.repairs.take(lastFirst)}
+	c.repairs.current = &repairJob{damage: c.repairs.waiting[0]}
+	c.repairs.waiting = slices.Delete(c.repairs.waiting, 0, 1)
 	// The first step scans the segment to find out which entries are damaged.
 	c.issueRepair(&Repair{damage: c.repairs.current.damage})
 }

@@ -183,6 +183,7 @@ func (c *Core) replaceSegment(index uint64) {
 			return w, err
 		},
 		onComplete: func() {
+			c.watermarks.NoteSegmentReplaced(&job.watermarks, segment.EndLogPos.Index)
 			if segment.EndLogPos.Index < job.damagedIndex {
 				c.replaceSegment(segment.EndLogPos.Index + 1)
 				return
@@ -223,7 +224,7 @@ func (c *Core) admitRepairCopy(m *Message) bool {
 	case watermark.ReplaceFromStart:
 		// Earlier segments may have records whose tombstones the sender has removed, so replace them too.
 		c.dropCopier()
-		c.replaceSegment(0)
+		c.replaceSegment(c.watermarks.FirstToReplace(&job.watermarks, job.damagedIndex))
 	case watermark.SaveFirst:
 		// The entries may be less compacted than this node's state file says, so save the lower progress first.
 		c.saveStateAndRetry(m)

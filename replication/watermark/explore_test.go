@@ -120,6 +120,32 @@ func huge(c cluster) cluster {
 	return c
 }
 
+// repairedWhileBehind returns a cluster whose third node has replaced its old segment while it was behind. One more
+// repair and one more raise of the limit may follow. To explore the first repair too would take minutes.
+func repairedWhileBehind(t *testing.T) cluster {
+	c := huge(newCluster(deletedValue, faults{repairs: 2, absences: 2, partialCompactions: true}, deletion))
+	moves := allMoves()
+	for _, name := range []string{
+		"node 2 compacts, but holds the topic",
+		"node 2 saves its state",
+		"node 2 raises the limit without the others",
+		"node 2 applies an entry",
+		"node 3 applies an entry",
+		"node 3 finds damage in the old segment",
+		"node 3 reads a segment of node 2",
+		"node 3 checks the response", // and starts over
+		"node 3 reads a segment of node 2",
+		"node 3 checks the response", // and saves its state
+		"node 3 checks the response",
+		"node 3 replaces the segment",
+	} {
+		m := moves[slices.IndexFunc(moves, func(m move) bool { return m.String() == name })]
+		require.True(t, m.do(&c, &c.nodes[m.node], &c.nodes[m.peer]), name)
+	}
+	require.EqualValues(t, old, c.nodes[2].node.replaced.lastIndex)
+	return c
+}
+
 // TestModel tries every order of the steps, with a few faults of each kind.
 func TestModel(t *testing.T) {
 	few := 1
@@ -136,6 +162,7 @@ func TestModel(t *testing.T) {
 		{"repair and crash", newCluster(deletedValue, faults{repairs: 1, crashes: 1, absences: 1}, deletion),
 			"replaces the segment"},
 		{"repair and two raises", huge(newCluster(deletedValue, faults{repairs: 1, absences: 2, partialCompactions: true}, deletion)), "replaces the segment"},
+		{"second repair of a node that is behind", repairedWhileBehind(t), "replaces the segment"},
 		{"repair while compaction is turned off", huge(newCluster(deletedValue, faults{repairs: 1, policyChanges: few, absences: 1}, deletion)), "replaces the segment"},
 		{"repair while the topic becomes compacted", huge(compactedLater), "replaces the segment"},
 		{"transfer and crash", newCluster(deletedValue, faults{crashes: 1, absences: 1}, old), "checks the response"},

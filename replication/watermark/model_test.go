@@ -410,7 +410,7 @@ func (c *cluster) checkResponse(r, _ *replica) bool {
 		case SaveFirst:
 			c.save(r)
 		case ReplaceFromStart:
-			r.replacing, r.response = old, response{}
+			r.replacing, r.response = max(old, r.node.FirstToReplace(&r.repair, r.damaged)), response{}
 		case GiveUp:
 			r.response = response{}
 			r.endRepair()
@@ -445,6 +445,7 @@ func (c *cluster) replaceSegment(r, _ *replica) bool {
 	r.has[r.replacing] = r.response.hasRecord
 	r.response = response{}
 	r.node.NoteRepairWritten(c.view(r), &r.repair)
+	r.node.NoteSegmentReplaced(&r.repair, r.replacing)
 	r.tellCleaner()
 	r.replacing++
 	if r.replacing > r.damaged {

@@ -58,6 +58,7 @@ type Node struct {
 	// Entries that were copied from another node may be less compacted than this node's own. pendingCeiling says how
 	// far they are compacted. It is kept until the cleaner is told, which must then compact again from there.
 	pendingCeiling Ceiling
+	replaced       replacedPrefix
 }
 
 // NewNode returns a Node that starts from the cleaning state in the node's state file.
@@ -204,6 +205,7 @@ func (n *Node) BeginReset(v View, durableIndex, baseIndex uint64) State {
 	n.current.progressSetbacks++
 	// The node can no longer claim to have compacted as far as the leader has required.
 	n.current.MetLimitVersion = 0
+	n.replaced = replacedPrefix{}
 	// Up to baseIndex, the new log has no batches at all, and so no aborted ones.
 	n.current.AbortsPurgedUpTo = max(n.current.AbortsPurgedUpTo, baseIndex)
 	n.saving = n.current

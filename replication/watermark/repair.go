@@ -59,7 +59,8 @@ const (
 	SaveFirst
 	// ReplaceFromStart means that the other node may have removed a tombstone, while an earlier segment of this node
 	// still has the key's old value. The key would reappear. So the repair must replace all segments up to the damaged
-	// one. It goes oldest first, so that the value is gone before its tombstone, even if the node crashes midway.
+	// one, beginning at [Node.FirstToReplace]. It goes oldest first, so that the value is gone before its tombstone,
+	// even if the node crashes midway.
 	ReplaceFromStart
 	// GiveUp means that the leader has allowed more tombstones to be removed while those segments were being replaced.
 	// The repair must start over later.
@@ -86,6 +87,35 @@ func (n *Node) Admit(v View, r *Repair, sender Source, prevIndex uint64) Admissi
 		return ReplaceFromStart
 	}
 	return n.lowerProgressBeforeWrite(v, r, sender, prevIndex)
+}
+
+// replacedPrefix is the beginning of the log that repairs have replaced while the node was behind the limit for
+// removing tombstones. The senders had met that limit, so the prefix has no value whose tombstone may be gone, and
+// later repairs need not replace it again. It is not saved: after a restart, the next repair replaces it once more.
+type replacedPrefix struct {
+	limitVersion uint64 // the version of the limit that the senders had met
+	lastIndex    uint64
+}
+
+// replacedUpTo returns the index up to which the log is already replaced as r requires, or 0.
+func (n *Node) replacedUpTo(r *Repair) uint64 {
+	if n.replaced.limitVersion != r.fullRepairVersion {
+		return 0 // more tombstones may have gone since
+	}
+	return n.replaced.lastIndex
+}
+
+// FirstToReplace returns an index in the first segment that r must replace after [Node.Admit] has returned
+// [ReplaceFromStart]. damagedIndex is an entry of the damaged segment.
+func (n *Node) FirstToReplace(r *Repair, damagedIndex uint64) uint64 {
+	return min(n.replacedUpTo(r)+1, damagedIndex)
+}
+
+// NoteSegmentReplaced records that r has replaced the whole segment that ends at lastIndex.
+func (n *Node) NoteSegmentReplaced(r *Repair, lastIndex uint64) {
+	if r.replacesFromStart() {
+		n.replaced = replacedPrefix{limitVersion: r.fullRepairVersion, lastIndex: max(n.replacedUpTo(r), lastIndex)}
+	}
 }
 
 // lowerProgressBeforeWrite caps this node's compaction progress at that of the sender, whose entries after prevIndex

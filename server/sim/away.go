@@ -133,7 +133,7 @@ func (w *world) checkAbsences() {
 		n.stalled.cleaner = false
 		n.lagging = false
 	}
-	w.awaitRepairs(repairTimeout+a.extraRepairTime(), func() {})
+	w.awaitRepairs(repairTimeout, func() {})
 	for _, n := range w.nodes {
 		n.checkTopics()
 	}
@@ -147,19 +147,6 @@ func (w *world) newWriter(rng *stream, number int) *client {
 	c := &client{world: w, rng: rng, id: len(w.clients) + number, producerID: noProducerID}
 	c.afterRequest = func() { c.waiting = false }
 	return c
-}
-
-// extraRepairTime estimates how much longer the repair of the corrupted entries may take on slow hardware. It assumes
-// the worst case, in which each corruption makes a node fetch all of its segments again. That happens to a node that
-// has compacted less than the rest of the cluster.
-func (a *absences) extraRepairTime() time.Duration {
-	segments := 0
-	for _, n := range a.running() {
-		segments = max(segments, len(n.log.Sealed()))
-	}
-	// Twice the time of a plain repair, because the node also saves its state, and may have to ask a second node.
-	perSegment := 2 * (repairSyncs*a.plan.syncTime + a.plan.roundTrip)
-	return time.Duration(len(a.damaged)*segments) * perSegment
 }
 
 // fallBehind stalls the log cleaner of the follower that will be disconnected, fills a new compacted topic, and waits
