@@ -16,6 +16,8 @@ type appends struct {
 	inDoubt        []*Append // pending when the node lost its leadership
 	bytes          int       // total size
 	done           []*Append // complete, for Ready
+	// heldTimeoutNow would end this node's leadership, and waits for the appends in awaitingQuorum: see handover.go.
+	heldTimeoutNow *pb.Message
 }
 
 // complete ends an append with the result err, and queues it to be returned to the caller. The core's own metadata

@@ -31,10 +31,13 @@ func (c *Core) processReady() {
 			case raft.LocalApplyThread:
 				c.apply(m)
 			default:
-				if m.GetType() == pb.MsgVote {
+				switch m.GetType() {
+				case pb.MsgVote:
 					// Requests for votes must wait until this node's own vote is durable.
 					votes = append(votes, m)
-				} else {
+				case pb.MsgTimeoutNow:
+					c.appends.heldTimeoutNow = m // releaseSuccessor sends it
+				default:
 					c.send(m)
 				}
 			}
@@ -47,6 +50,7 @@ func (c *Core) processReady() {
 	c.reportDamage()
 	if c.err == nil && c.rawNode != nil {
 		c.acknowledge()
+		c.releaseSuccessor()
 		c.resolveInDoubt()
 		// A read can proceed when its entries are both readable and reflected in the metadata.
 		c.readIndexRequests.completeVisible(min(c.visibleIndex, c.catalog.NextIndex()-1), c.log.EndOffset())

@@ -121,7 +121,8 @@ func TestAppendInDoubtCountsTheVotersOfItsTime(t *testing.T) {
 	a := deposed.do(values("in doubt"))
 	_, err := deposed.core.Transfer(leader.id)
 	require.NoError(t, err)
-	s.settle()
+	s.tick(nil, 15) // until the leader stops waiting for the third copy
+	require.NotEqual(t, core.RoleLeader, deposed.core.Status().Role)
 	deposed.held, s.nodes[2].held = false, false
 
 	others := []core.NodeID{2, 3, 4, 5} // the deposed leader gets no ticks, so that its append does not time out
