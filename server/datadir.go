@@ -1,6 +1,7 @@
 package server
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -83,6 +84,7 @@ func inspectDir(dir string) (dirContents, error) {
 		err = fmt.Errorf("%s: %w", state.Path, state.Copies[0])
 	} else {
 		contents.identity, err = core.ReadIdentity(state.Data)
+		err = cmp.Or(rebuild.CheckReleased(&state), err)
 	}
 	if err != nil {
 		return contents, fmt.Errorf("inspect the data directory %s: %w", dir, err)

@@ -265,7 +265,7 @@ func (s *Source) visit(item inspect.Item) (err error) {
 	current := len(s.segments) - 1
 	switch item := item.(type) {
 	case *inspect.StateItem:
-		if err := checkStateVersion(item); err != nil {
+		if err := cmp.Or(checkStateVersion(item), CheckReleased(item)); err != nil {
 			return err
 		}
 		s.state = *item
@@ -436,6 +436,8 @@ func (s *Source) addEntry(seg *segment, e *storage.Entry) error {
 func (s *Source) applyToCatalog(seg *segment, e *storage.Entry) error {
 	sawLibraryEntries := s.libraryBatchBytes > 0
 	switch {
+	case e.Kind == storage.KindData && s.mayBePrereleaseBackup():
+		return errPrerelease // those builds wrote this kind for the topic "default"
 	case e.Kind == storage.KindData: // only the library writes this kind
 		s.libraryBatchBytes += uint64(len(e.Body))
 		return nil
@@ -455,7 +457,7 @@ func (s *Source) applyToCatalog(seg *segment, e *storage.Entry) error {
 		s.beginArchivedSegments() // e is the first entry after the base backup
 	}
 	if err := s.catalog.Add(e, e.Offset); err != nil {
-		return fmt.Errorf("list of topics: %w", err)
+		return s.explainRejected(e, err)
 	}
 	s.catalog.Commit(e.Index)
 	verifyingBackup := s.inArchivedSegments && s.opts.neededObjects != nil

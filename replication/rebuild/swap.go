@@ -123,8 +123,13 @@ func prepare(fsys vfs.FS, buildDir string, build func(dir string) error) error {
 //   - If it is incomplete and dir has no other log, the error wraps [ErrInterrupted].
 //
 // If a newer program has written the complete new log or the former one, Resume changes nothing, and the error wraps
-// catalog.ErrNewerFormat.
+// catalog.ErrNewerFormat. Because each program calls Resume before it changes a directory, Resume also refuses a log
+// that does not pass [CheckReleased], even if nothing was interrupted.
 func Resume(fsys vfs.FS, dir string) (finished bool, err error) {
+	state, _ := inspect.ReadState(fsys, dir) // damage is a reason to replace a log
+	if err := CheckReleased(&state); err != nil {
+		return false, fmt.Errorf("%s: %w", dir, err)
+	}
 	names, err := fsys.List(dir)
 	if errors.Is(err, fs.ErrNotExist) {
 		return false, nil

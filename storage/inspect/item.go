@@ -41,6 +41,10 @@ type StateItem struct {
 	fingerprints layout.Fingerprints
 }
 
+// HasFingerprint reports whether the file has a hash of the log's cleaned segments. The state file of a snapshot has
+// none, nor has one that was written before release 0.9.
+func (s *StateItem) HasFingerprint() bool { return s.fingerprints != layout.Fingerprints{} }
+
 // hasValidCopy reports whether at least one of the state file's two redundant copies was written and is intact.
 // Versions are numbered from 1.
 func (s *StateItem) hasValidCopy() bool { return s.Sequence > 0 }
