@@ -82,12 +82,14 @@ func (in *instance) hostStatus() api.HostStatus {
 		"default-partitions":               strconv.Itoa(o.Server.DefaultPartitions),
 		"max-memory":                       strconv.FormatInt(o.Server.MaxMemory, 10),
 		"quorum in cluster.conf":           strconv.Itoa(o.Conf.Quorum),
-		"election static in cluster.conf":  strconv.FormatBool(o.Conf.Static),
 		"election_timeout in cluster.conf": o.Conf.ElectionTimeout.String(),
 		"heartbeat in cluster.conf":        o.Conf.Heartbeat.String(),
 	}
-	// Below this level, an older node may report the same value for its default, although it deletes offsets on time.
-	if o.Server.OffsetsRetention == 0 && in.node.Catalog().Level() >= catalog.SafeDefaultsLevel {
+	// Below this level there may be older nodes, whose settings doctor compares with these. They report one more, and
+	// the same value for the default of offsets-retention, although they delete offsets on time.
+	if in.node.Catalog().Level() < catalog.SafeDefaultsLevel {
+		h.Settings["election static in cluster.conf"] = "false"
+	} else if o.Server.OffsetsRetention == 0 {
 		delete(h.Settings, "offsets-retention")
 	}
 	if b := o.Backup; b.Bucket != nil {

@@ -233,7 +233,6 @@ func (in *instance) raftConfig() core.Config {
 		Nodes:          o.initialNodes(),
 		Join:           o.Join,
 		Preferred:      o.Conf.Preferred(),
-		Static:         o.Conf.Static,
 		Quorum:         o.Conf.Quorum,
 		MaxLag:         o.Conf.MaxLag,
 		ElectionTicks:  cluster.ElectionTicks,

@@ -5,7 +5,6 @@ import (
 	"time"
 
 	"github.com/zue-log/zue/internal/health"
-	"github.com/zue-log/zue/net/api"
 )
 
 const (
@@ -31,9 +30,7 @@ func (m *Member) AwaitDispensable() {
 			return
 		}
 		c := m.instance().admin.Monitor.PollVoters(&own)
-		// With static elections, a follower names its leader even while that node is down.
-		isLeader := func(n api.NodeStatus) bool { return n.Node == self.Leader && n.Connected }
-		if slices.ContainsFunc(self.Nodes, isLeader) {
+		if self.Leader != 0 {
 			leaderSeenAt = time.Now()
 		}
 		if c.Leader != nil {

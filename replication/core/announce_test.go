@@ -64,8 +64,8 @@ func (s *cluster) requireElection() {
 
 // startStaleSurvivor replaces the disk of node 3, and then loses node 1. The stale node is still in the joint
 // membership, in which it needs the vote of node 1.
-func startStaleSurvivor(t *testing.T, stale int, setUp ...func(*testNode)) *cluster {
-	s := startThree(t, setUp...)
+func startStaleSurvivor(t *testing.T, stale int) *cluster {
+	s := startThree(t)
 	s.nodes[stale-1].missCommit(3) // add the learner, enter the joint membership, leave it
 	s.nodes[2].replaceDisk()
 	s.tick(nil, 40)
@@ -75,14 +75,12 @@ func startStaleSurvivor(t *testing.T, stale int, setUp ...func(*testNode)) *clus
 
 func TestElectionAfterSecondLostDisk(t *testing.T) {
 	for _, stale := range []int{2, 3} {
-		for _, static := range []bool{false, true} {
-			t.Run(fmt.Sprintf("node %d is stale, static %t", stale, static), func(t *testing.T) {
-				s := startStaleSurvivor(t, stale, func(n *testNode) { n.static = static })
-				s.nodes[0].replaceDisk()
-				s.requireElection()
-				require.Equal(t, []string{"last"}, s.nodes[0].values())
-			})
-		}
+		t.Run(fmt.Sprintf("node %d is stale", stale), func(t *testing.T) {
+			s := startStaleSurvivor(t, stale)
+			s.nodes[0].replaceDisk()
+			s.requireElection()
+			require.Equal(t, []string{"last"}, s.nodes[0].values())
+		})
 	}
 }
 
@@ -154,34 +152,5 @@ func TestElectionOfPromotedLearner(t *testing.T) {
 	require.NoError(t, s.nodes[0].add(3))
 	s.tick(nil, 40)
 	s.nodes[2].outliveLeader()
-	s.requireElection()
-}
-
-// The other nodes stop campaigning when the preferred node becomes a voter, although that node may not have the entry
-// yet.
-func TestElectionWhilePreferredNodeMissesItsPromotion(t *testing.T) {
-	s := startThree(t)
-	preferred := s.nodes[0]
-	require.NoError(t, preferred.changeList(removal(1)))
-	s.tick(nil, 60)
-	s.static = true
-	for _, n := range s.nodes[1:] {
-		n.crash()
-		n.boot()
-	}
-	s.tick(nil, 60)
-	leader := s.leader()
-	preferred.replaceDisk()
-	s.intercept = func(m *core.Message) bool {
-		status := preferred.core.Status()
-		isLearner := len(status.Voters) == 2 && len(status.Learners) == 1
-		return m.To == preferred.id && isLearner
-	}
-	require.NoError(t, leader.add(1))
-	s.tick(nil, 40)
-	require.Len(t, leader.core.Status().Voters, 3)
-	require.Len(t, preferred.core.Status().Voters, 2)
-	s.intercept = nil
-	leader.crash()
 	s.requireElection()
 }

@@ -51,11 +51,8 @@ func (c *Core) Append(a *Append) {
 	case c.err != nil || c.closing:
 		a.Err = fmt.Errorf("%w: it is shutting down", ErrNotLeader)
 	case c.willLead(): // the only voter is about to elect itself, so the append is queued below
-	case !c.leads() || c.otherIsFixedLeader():
+	case !c.leads():
 		a.Err, a.Leader = ErrNotLeader, c.leader.Node()
-		if c.otherIsFixedLeader() {
-			a.Leader = c.cfg.Preferred
-		}
 	}
 	if a.Err == nil {
 		a.Err = a.Check()

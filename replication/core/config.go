@@ -27,10 +27,8 @@ type Config struct {
 	// MaxLevel is the highest format level that the node supports. 0 means catalog.MaxLevel. With a lower level, the
 	// node behaves like an older version of Zue, so that one simulation can mix versions.
 	MaxLevel catalog.Level
-	// Preferred is the node that campaigns first. If Static is set, only the preferred node leads. While it is missing
-	// committed entries, another node leads for a short time, and sends them to it.
+	// Preferred is the node that campaigns first in a new cluster.
 	Preferred NodeID
-	Static    bool
 	// Quorum is the number of voters on which an append must be durable before it is acknowledged: at least a majority
 	// of Nodes. It is never less than a majority of the current voters, which is the default. It has no effect with
 	// one voter.

@@ -85,9 +85,8 @@ type leadership struct {
 	termFirstIndex uint64
 	termIDTick     uint64 // tick at which this node last recorded an id for its term
 	// leaderHeardTick is the tick at which this node last received a message from a leader.
-	leaderHeardTick     uint64
-	leaderlessSinceTick uint64 // tick since which no leader is known
-	appliedOwnTerm      bool   // this node leads, and has applied an entry of its own term
+	leaderHeardTick uint64
+	appliedOwnTerm  bool // this node leads, and has applied an entry of its own term
 }
 
 // saved remembers what the most recent write of the state file contained, to decide when the next one is needed.
@@ -337,11 +336,7 @@ func (c *Core) Step(m *Message) error {
 		return c.stepRaft(m.Raft)
 	case KindJoin:
 		c.addLearner(m.Peer)
-	case KindCampaign:
-		// The configured fixed leader is too far behind to win, and asks this node to lead until it has caught up.
-		if c.hasFixedLeader() && m.From == c.cfg.Preferred && c.rawNode != nil && c.leaderless() {
-			_ = c.rawNode.Campaign()
-		}
+	case KindCampaign: // obsolete
 	case KindCommitted: // the sender announces a committed entry
 		c.learnCommit(m)
 	case KindReport:
@@ -396,8 +391,7 @@ func (c *Core) Tick() {
 		// The log has lost committed entries, so the node must join again as a learner.
 		c.requestJoin()
 	}
-	c.requestCampaign() // if this node is the configured leader but cannot win, ask another to campaign
-	c.forgetLeader()    // if the leader has been silent for an election timeout
+	c.forgetLeader() // if the leader has been silent for an election timeout
 	if c.catalog.NextIndex() <= c.tail.last.Index {
 		if err := c.loadCatalog(loadsPerTick); err != nil {
 			c.fail(err)

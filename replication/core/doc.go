@@ -23,7 +23,6 @@
 //     logs.
 //   - A state transfer copies the log to a node that needs entries which the others have already cleaned. A repair
 //     replaces damaged entries with copies from another node.
-//   - With static elections, only one configured node, the preferred node, accepts appends.
 //
 // # When an append is acknowledged
 //

@@ -30,9 +30,6 @@ func (c *Core) tickRaft() {
 		c.election.lastTermWithLeader = c.term
 	}
 	switch {
-	case c.otherIsFixedLeader() && c.role == raft.StateFollower:
-		// Another node is configured as the fixed leader, so let time pass without starting an election.
-		c.rawNode.TickQuiesced() // it does not campaign
 	case c.opensFirstElection(): // the cluster is new, and this node is configured as its first leader
 		_ = c.rawNode.Campaign()
 	case !c.awaitsElection(): // no tick while, for example, this node's vote is still being written to disk

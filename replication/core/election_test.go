@@ -1,16 +1,12 @@
 package core_test
 
 import (
-	"fmt"
 	"testing"
-	"testing/cryptotest"
-	"time"
 
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/raft/v3/raftpb"
 
 	"github.com/zue-log/zue/replication/core"
-	"github.com/zue-log/zue/storage/vfs"
 )
 
 // tickSlowly advances all clocks by n ticks, during which the disks finish their writes only at every period-th tick.
@@ -43,21 +39,11 @@ func (s *cluster) tickSlowly(n, period int, each func()) {
 
 // The preferred node used to cancel its own election at each tick, so that a cluster on slow disks never got a leader.
 func TestFirstElectionOnSlowDisks(t *testing.T) {
-	for _, static := range []bool{false, true} {
-		t.Run(fmt.Sprintf("static %t", static), func(t *testing.T) {
-			cryptotest.SetGlobalRandom(t, 1)
-			s := &cluster{t: t, quorum: 2, static: static, names: map[core.PeerID]string{}, now: time.Unix(1, 0)}
-			for id := range 3 {
-				s.nodes = append(s.nodes, &testNode{cluster: s, id: core.NodeID(id + 1), disk: vfs.NewMem()})
-			}
-			for _, n := range s.nodes {
-				n.boot()
-			}
-			s.tickSlowly(150, 8, nil)
-			require.EqualValues(t, 1, s.leader().id)
-			require.EqualValues(t, 2, s.leader().core.Status().Term)
-		})
-	}
+	s := newNodes(t, 0, 0, 0)
+	s.bootAll()
+	s.tickSlowly(150, 8, nil)
+	require.EqualValues(t, 1, s.leader().id)
+	require.EqualValues(t, 2, s.leader().core.Status().Term)
 }
 
 // Each vote takes longer than the longest election timeout.

@@ -7,9 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
-	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 	"github.com/zue-log/zue/storage/vfs"
 )
@@ -21,20 +19,13 @@ type stalledUpload struct {
 	uploaded uint64 // index of the last entry in the bucket
 }
 
-func startStalledUpload(t *testing.T) *stalledUpload { return stallUpload(t, false) }
-
-// stallUpload swaps the roles of nodes 1 and 3 if elections are static, so that the leader has the single segment.
-func stallUpload(t *testing.T, static bool) *stalledUpload {
+func startStalledUpload(t *testing.T) *stalledUpload {
 	h := &stalledUpload{}
 	s := startThree(t, func(n *testNode) {
-		n.static = static
 		n.checkpoint = 500
 		n.uploadHold = func() uint64 { return h.uploaded }
 	})
 	h.history = &history{cluster: s, led: s.nodes[0], away: s.nodes[2], others: s.nodes[:2]}
-	if static {
-		h.away, h.others = s.nodes[0], s.nodes[1:]
-	}
 	h.create()
 	h.fill(2)
 	h.uploaded = h.put(1, "uploaded", make([]byte, 500))
@@ -99,36 +90,6 @@ func TestLeaderStepsDownWhileRepairWaitsForUpload(t *testing.T) {
 	require.Empty(t, h.away.damage())
 }
 
-// A static leader cannot step down. If it waited for an upload that its own damage blocks, nothing would be backed up
-// for hours.
-func TestStaticLeaderWaitsOnlyIfItCanUpload(t *testing.T) {
-	h := stallUpload(t, true)
-	h.led.corrupt(h.uploaded, false)
-	h.scrub(h.led)
-	h.tick(nil, 200)
-	require.LessOrEqual(t, h.led.log.CleanedEnd().Index, h.uploaded, "entries were cleaned before their upload")
-
-	h.led.corrupt(h.uploaded+1, false)
-	h.scrub(h.led)
-	h.tick(nil, 200)
-	require.Empty(t, h.led.damage())
-	require.Equal(t, h.others[0].records(), h.led.records())
-}
-
-// An upload starts from the hash chain in the header of the last uploaded entry, so damage to this header blocks it as
-// well.
-func TestStaticLeaderRepairsHeaderOfLastUploadedEntry(t *testing.T) {
-	h := stallUpload(t, true)
-	h.led.corrupt(h.uploaded, true)
-	_, err := h.led.log.Excerpt(h.uploaded, math.MaxUint64, math.MaxInt, nil)
-	require.ErrorIs(t, err, storage.ErrCorrupt)
-
-	h.scrub(h.led)
-	h.tick(nil, 200)
-	require.Empty(t, h.led.damage())
-	require.Equal(t, h.others[0].records(), h.led.records())
-}
-
 // The limit for cleaning is a part of the clock entries, which a leader normally appends only if a majority knows the
 // time.
 func TestRepairDoesNotWaitForClocks(t *testing.T) {
@@ -184,39 +145,6 @@ func TestRepairUnderLeaderWithoutBucket(t *testing.T) {
 	require.Empty(t, h.away.damage())
 }
 
-// A fixed leader that has lost its disk catches up from a temporary leader, which uploads nothing. If the repair of
-// that node's log waited for the upload, the cluster would accept no records meanwhile. (Found by the simulator, seed
-// 1236108480.)
-func TestTemporaryLeaderDoesNotWaitForUpload(t *testing.T) {
-	h := startStalledUpload(t)
-	h.stallFixedLeaderAt(h.uploaded - 1)
-	h.away.pauseRepairs = nil
-	h.requireFixedLeaderRecovers()
-}
-
-// While the fixed leader is down, replacing the segment gains nothing, and could leave a gap in the backup.
-func TestTemporaryLeaderWaitsForUploadIfFixedLeaderIsDown(t *testing.T) {
-	h := startStalledUpload(t)
-	h.stallFixedLeaderAt(h.uploaded - 1)
-	h.led.crash()
-	h.tick(nil, 50)
-	h.away.pauseRepairs = nil
-	h.tick(nil, 300)
-	require.LessOrEqual(t, h.away.log.CleanedEnd().Index, h.uploaded, "entries were cleaned before their upload")
-
-	h.led.boot()
-	h.requireFixedLeaderRecovers()
-}
-
-// The repair of a segment that has the newest checkpoint needs another checkpoint, but raft accepts no entries during a
-// transfer of the leadership.
-func TestTemporaryLeaderRepairsBeforeItHandsOver(t *testing.T) {
-	h, index := cleanEntryOnOthers(t)
-	h.stallFixedLeaderAt(index)
-	h.away.pauseRepairs = nil
-	h.requireFixedLeaderRecovers()
-}
-
 // If appends need all three nodes, the checkpoint for a repair must not wait for the node that waits for the repair.
 func TestCheckpointForRepairNeedsOnlyMajority(t *testing.T) {
 	h, index := cleanEntryOnOthers(t)
@@ -224,9 +152,20 @@ func TestCheckpointForRepairNeedsOnlyMajority(t *testing.T) {
 	a := core.NewAppend([]core.Batch{{Partition: 1, Checksum: batch.Checksum(body)}}, body)
 	require.NoError(t, h.led.do(&a).Err)
 	h.quorum = 3
-	h.stallFixedLeaderAt(index)
-	h.away.pauseRepairs = nil
-	h.requireFixedLeaderRecovers()
+	h.restartAll()
+	_, err := h.leader().core.Transfer(h.away.id)
+	require.NoError(t, err)
+	h.tick(nil, 10)
+	require.Equal(t, core.RoleLeader, h.away.core.Status().Role)
+
+	// Node 1 loses its disk, and cannot catch up with node 3 before that node has repaired its log.
+	h.led.crash()
+	h.led.disk = vfs.NewMem()
+	h.away.corrupt(index, false)
+	h.led.boot()
+	h.tick(nil, 400)
+	require.Empty(t, h.away.damage())
+	require.Equal(t, h.others[1].records(), h.led.records())
 }
 
 // cleanEntryOnOthers returns a cluster, and the index of an entry that nodes 1 and 2 have cleaned. Node 3 still has
@@ -245,44 +184,4 @@ func cleanEntryOnOthers(t *testing.T) (*history, uint64) {
 		require.Equal(t, index, n.log.CleanedEnd().Index)
 	}
 	return h, index
-}
-
-// Operators may have set the flags for retention and backups only on the fixed leader. A temporary leader that could
-// claim the bucket or expire records would delete data according to its own flags.
-func TestTemporaryLeaderDeletesNothing(t *testing.T) {
-	h := startStalledUpload(t)
-	h.stallFixedLeaderAt(h.uploaded - 1)
-	for _, proposal := range []*catalog.Proposal{
-		catalog.SetBucketState(catalog.BucketState{Version: 1}, h.away.core.Status().Term),
-		catalog.AdvanceLogStarts(0, catalog.Start{Partition: 1, Offset: 1}),
-	} {
-		require.ErrorIs(t, h.away.do(core.NewControl(proposal)).Err, core.ErrNotLeader)
-	}
-}
-
-// stallFixedLeaderAt makes node 1 the fixed leader, and wipes its disk. Node 3 then leads in its place, but cannot send
-// it the whole log, because the entry at index is damaged and node 3's repairs are paused.
-func (h *history) stallFixedLeaderAt(index uint64) {
-	h.t.Helper()
-	for _, n := range h.nodes {
-		n.static = true
-	}
-	h.restartAll()
-	h.led.crash()
-	h.led.disk = vfs.NewMem()
-	h.away.corrupt(index, false)
-	h.away.pauseRepairs = func() bool { return true }
-	h.intercept = func(m *core.Message) bool { return m.Kind == core.KindCampaign && m.To != h.away.id }
-	h.led.boot()
-	h.tick(nil, 300)
-	require.Equal(h.t, core.RoleLeader, h.away.core.Status().Role)
-}
-
-// requireFixedLeaderRecovers checks that node 3 repairs its log, and that node 1 then leads with all records.
-func (h *history) requireFixedLeaderRecovers() {
-	h.t.Helper()
-	h.tick(nil, 400)
-	require.Empty(h.t, h.away.damage())
-	require.Equal(h.t, core.RoleLeader, h.led.core.Status().Role)
-	require.Equal(h.t, h.others[1].records(), h.led.records())
 }

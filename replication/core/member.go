@@ -167,31 +167,6 @@ func (c *Core) revealsLostEntries(heartbeat *pb.Message) bool {
 // change has caused a write before then.
 const commitSaveTicks = 50
 
-// requestCampaign resolves a deadlock in a cluster with a fixed leader (Config.Static), in which only the preferred
-// node starts elections. If that node is missing committed entries, it cannot win, so it asks the other nodes in turn
-// to campaign. The winner accepts no appends. It sends the preferred node the missing entries, and then transfers
-// leadership to it.
-func (c *Core) requestCampaign() {
-	// The node asks even as a learner, because it may have missed its promotion, after which the others no longer
-	// campaign.
-	if !c.cfg.Static || c.cfg.Self != c.cfg.Preferred || !c.state.inCluster() {
-		return
-	}
-	mayStillWin := c.role == raft.StateCandidate || len(c.tail.pendingWrites) > 0
-	if mayStillWin || !c.leaderless() || c.leaderlessSinceTick == 0 {
-		c.leaderlessSinceTick = c.ticks
-	}
-	intervalTicks := c.slowStepTicks()
-	waitedTicks := c.ticks - c.leaderlessSinceTick
-	if waitedTicks == 0 || waitedTicks%intervalTicks != 0 {
-		return
-	}
-	if others := c.others(); len(others) > 0 {
-		attempt := int(waitedTicks / intervalTicks)
-		c.post(&Message{Kind: KindCampaign, To: others[attempt%len(others)]})
-	}
-}
-
 // leaderless reports whether this node has not heard from a leader for longer than an election timeout.
 func (c *Core) leaderless() bool {
 	return c.role != raft.StateLeader && c.ticks-c.leaderHeardTick > uint64(c.cfg.ElectionTicks)
@@ -210,18 +185,6 @@ func (c *Core) forgetLeader() {
 		_ = c.rawNode.ForgetLeader()
 	}
 }
-
-// hasFixedLeader reports whether the cluster is configured so that only the node Config.Preferred may accept appends.
-// The setting has no effect while that node is not a voter, because it was removed or has not been added yet.
-func (c *Core) hasFixedLeader() bool {
-	conf := c.state.latestConf()
-	isPreferred := func(id uint64) bool { return PeerID(id).Node() == c.cfg.Preferred }
-	return c.cfg.Static && (conf == nil || slices.ContainsFunc(conf.GetVoters(), isPreferred))
-}
-
-// otherIsFixedLeader reports whether another node is configured as the fixed leader. If so, this node may lead only
-// temporarily, to bring that node up to date, and accepts no appends.
-func (c *Core) otherIsFixedLeader() bool { return c.cfg.Self != c.cfg.Preferred && c.hasFixedLeader() }
 
 // listedUnderOldID reports whether the membership lists an earlier incarnation (raft id) of this node instead of the
 // current one. A delayed join request can cause this. The earlier incarnation no longer exists, so the node must join
@@ -376,9 +339,6 @@ func (c *Core) tickLeader() {
 	if c.err != nil || c.rawNode == nil || c.role != raft.StateLeader {
 		return
 	}
-	if c.otherIsFixedLeader() {
-		c.transferToFixedLeader()
-	}
 	c.transferIfStalled()
 }
 
@@ -427,12 +387,6 @@ func (c *Core) promotable(learners []PeerID) []PeerID {
 	}
 	if c.cfg.Quorum > len(voters) {
 		// The configured quorum needs more voters, even if their number becomes even.
-		count = 1
-	}
-	isPreferred := func(p PeerID) bool { return p.Node() == c.cfg.Preferred }
-	if i := slices.IndexFunc(learners, isPreferred); i >= 0 && c.cfg.Static {
-		// The configured fixed leader does not wait for a second learner either.
-		learners = learners[i:]
 		count = 1
 	}
 	// The cluster must keep its majority even if the new voters fail at once. To grow from 5 to 7, for example, 4 of

@@ -33,7 +33,7 @@ const (
 	KindJoin
 	// KindReport reports the offsets of a follower to the leader.
 	KindReport
-	// KindCampaign asks a node to campaign. It is used when one node is configured to always lead, but cannot win.
+	// KindCampaign is ignored. Only older versions send it, if their cluster.conf has "election static".
 	KindCampaign
 	// KindFetch asks for copies of entries that are damaged in the sender's log.
 	KindFetch

@@ -368,8 +368,6 @@ func (c *Core) Remove(ids ...NodeID) error {
 		return errSingleServer
 	case addingSecondNode || !c.nodeListIsCurrent() || len(c.state.nodeList.leaving) > 0:
 		return fmt.Errorf("remove nodes %v: %w", ids, ErrChanging)
-	case c.cfg.Static && slices.Contains(ids, c.cfg.Preferred):
-		return fmt.Errorf("remove node %d: elections are static, so only this node accepts appends", c.cfg.Preferred)
 	}
 	list := c.state.nodeList
 	list.leaving = slices.Compact(slices.Sorted(slices.Values(ids)))

@@ -243,12 +243,6 @@ func TestNeededNodeStays(t *testing.T) {
 	require.NoError(t, s.nodes[0].core.Remove(3))
 }
 
-// With static elections, the cluster cannot continue without its preferred node.
-func TestPreferredNodeStays(t *testing.T) {
-	s := startThree(t, func(n *testNode) { n.static = true })
-	require.ErrorContains(t, s.nodes[0].core.Remove(1), "only this node accepts appends")
-}
-
 // A node that does not campaign must not name its last leader for ever, or clients go there again and again.
 func TestRemovedNodeForgetsItsLeader(t *testing.T) {
 	s := startThree(t)

@@ -38,7 +38,7 @@ func (c *Core) replaceCleaned(member NodeID, index, memberCheckpointIndex uint64
 		c.skipCatalogTo(resumeAt)
 	}
 
-	waitsForUpload := c.neededByBackup(segmentEnd) && !c.damageBlocksUpload()
+	waitsForUpload := c.neededByBackup(segmentEnd)
 	checkpointFollows := sealed && segmentEnd < c.catalog.KeepFromIndex()
 	if checkpointFollows && !waitsForUpload {
 		c.replaceDamaged(index)
@@ -74,29 +74,6 @@ func (c *Core) neededByBackup(index uint64) bool {
 	return c.cfg.hasBackup() && index > c.cleaningLimits().CleanableUpTo
 }
 
-// damageBlocksUpload detects a deadlock between a repair and the continuous backup. A repair normally waits until the
-// leader has uploaded the damaged segment's entries. That never happens if this node has yet to upload a damaged entry,
-// and is configured as the fixed leader, so that no other node can upload it instead. Nor does it happen if this node
-// leads only until the fixed leader has caught up, and the damage keeps the fixed leader from doing so.
-func (c *Core) damageBlocksUpload() bool {
-	if !c.hasFixedLeader() || !c.leads() {
-		return false
-	}
-	lastDamaged := c.repairs.current.ranges[0].Last
-	if c.otherIsFixedLeader() {
-		// Right after an election, raft does not know yet which entries the fixed leader has.
-		fixedLeader, matchIndex := c.reachableFixedLeader()
-		return fixedLeader != 0 && matchIndex <= lastDamaged && !c.justElected()
-	}
-	// The backup needs neither what it has uploaded (BackedUpIndex), nor what the nodes may already clean.
-	uploaded := max(c.cfg.BackedUpIndex(), c.cleaningLimits().CleanableUpTo)
-	if lastDamaged == uploaded {
-		_, err := c.log.PositionAfter(uploaded) // the next upload needs this entry's header, but not its body
-		return err != nil
-	}
-	return lastDamaged > uploaded
-}
-
 // awaitUpload postpones the repair of a damaged segment, which must not be replaced until the continuous backup has its
 // entries. Only the leader uploads. If this node leads, the damage may block the very upload that it waits for, so it
 // hands the leadership to member, the node that it has asked for intact copies.
@@ -106,7 +83,7 @@ func (c *Core) awaitUpload(member NodeID) {
 	if !slices.ContainsFunc(c.repairs.awaitingUpload, sameSegment) {
 		c.repairs.awaitingUpload = append(c.repairs.awaitingUpload, damage)
 	}
-	mayHandOver := c.rawNode != nil && c.leads() && !c.hasFixedLeader()
+	mayHandOver := c.rawNode != nil && c.leads()
 	if !mayHandOver || c.rawNode.BasicStatus().LeadTransferee != 0 {
 		return
 	}

@@ -49,7 +49,6 @@ type cluster struct {
 	t         *testing.T
 	out       strings.Builder
 	quorum    int
-	static    bool
 	nodes     []*testNode // by id, from 1
 	net       []*core.Message
 	cut       map[[2]core.NodeID]bool
@@ -120,7 +119,6 @@ func (s *cluster) run(d *datadriven.TestData) {
 		s.quorum = 2
 		d.MaybeScanArgs(s.t, "nodes", &n)
 		d.MaybeScanArgs(s.t, "quorum", &s.quorum)
-		s.static = d.HasArg("static")
 		checkpoint := 0
 		d.MaybeScanArgs(s.t, "checkpoint", &checkpoint)
 		for id := range n {
@@ -357,7 +355,7 @@ func (n *testNode) boot() {
 	}
 	n.boots++
 	n.core, err = core.New(core.Config{
-		Self: n.id, Nodes: nodes, Join: n.joins, Preferred: preferred, Static: n.static, Quorum: n.quorum,
+		Self: n.id, Nodes: nodes, Join: n.joins, Preferred: preferred, Quorum: n.quorum,
 		MaxLevel: cmp.Or(n.maxLevel, catalog.FirstLevel),
 		MaxLag:   100, ElectionTicks: 10, ReportTicks: 5, TimeoutTicks: 30, RecentBytes: 1 + n.recent, CheckpointBytes: n.checkpoint,
 		Unsynced: n.unsynced, BootID: n.bootID, BackedUpIndex: n.uploadHold, MayBootstrap: n.mayBootstrap,

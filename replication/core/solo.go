@@ -43,9 +43,9 @@ func (c *Core) isSingleServer() bool {
 func (c *Core) Solo() bool { return c.singleServer != nil || c.rawNode == nil && c.isSingleServer() }
 
 // willLead reports whether this node does not lead yet, but soon will, because it is the only voter. Appends then wait
-// instead of failing. It is false if the log has lost committed entries, or another node is the fixed leader.
+// instead of failing. It is false if the log has lost committed entries.
 func (c *Core) willLead() bool {
-	if c.leads() || c.lostCommitted || c.otherIsFixedLeader() {
+	if c.leads() || c.lostCommitted {
 		return false
 	}
 	return c.isSingleServer() || c.state.phase == phaseActive && c.state.isOnlyVoter()

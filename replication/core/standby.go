@@ -248,9 +248,6 @@ func (c *Core) checkSwitch(voters []NodeID) error {
 	if err := c.requireStandbyLevel(); err != nil {
 		return err
 	}
-	if c.hasFixedLeader() {
-		return errors.New(`only one node may lead: remove "election static" from cluster.conf first`)
-	}
 	if required := max(c.cfg.Quorum, 1); len(voters) < required {
 		return fmt.Errorf("the configured quorum needs at least %d voters", required)
 	}

@@ -147,7 +147,7 @@ func (c *Core) startRaft(first, last storage.Position) error {
 	}
 	c.appliedIndex = applied
 	c.makeVisible(applied)
-	if c.state.isOnlyVoter() && !c.otherIsFixedLeader() {
+	if c.state.isOnlyVoter() {
 		return c.rawNode.Campaign() // the only voter
 	}
 	return nil

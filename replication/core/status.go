@@ -52,7 +52,7 @@ type Status struct {
 	// DiskFull reports that not even reserved topics fit on this node's disk or, if it leads, on the disks of a quorum.
 	DiskFull bool
 	// Refusal is the error with which this node, as the leader, would now refuse an append to an ordinary topic, or
-	// nil. It is [ErrNotLeader] while the node leads in place of a static leader.
+	// nil.
 	Refusal error
 	// Missing has the nodes that the first start of the cluster is waiting for.
 	Missing []NodeID
@@ -190,9 +190,6 @@ func (c *Core) Status() Status {
 		s.ShorterRetention = checkRetention(c.cfg.DefaultRetention(), c.catalog)
 	}
 	s.Refusal = c.RefusalOfRecords()
-	if c.leads() && c.otherIsFixedLeader() {
-		s.Refusal = ErrNotLeader
-	}
 	if len(c.tail.pendingWrites) > 0 {
 		s.OldestWriteTicks = c.ticks - c.tail.pendingWrites[0].issuedTick // age of the oldest unfinished disk write
 	}

@@ -1,6 +1,7 @@
 package core
 
 import (
+	"errors"
 	"fmt"
 	"slices"
 
@@ -31,8 +32,7 @@ func (c *Core) successorAmong(inSync []PeerID) (best PeerID) {
 }
 
 // Transfer asks raft to transfer this node's leadership to node n or, if n is 0, to the in-sync voter with the most
-// entries. It returns the chosen node without waiting, so the transfer may still fail. It is refused if the cluster is
-// configured with a fixed leader ("static elections").
+// entries. It returns the chosen node without waiting, so the transfer may still fail.
 func (c *Core) Transfer(n NodeID) (NodeID, error) {
 	defer c.recoverPanic()
 	if c.err != nil || !c.leads() {
@@ -50,12 +50,11 @@ func (c *Core) Transfer(n NodeID) (NodeID, error) {
 			to = p
 		}
 	}
-	if to == 0 || c.hasFixedLeader() {
-		reason := fmt.Sprintf("node %d is not a voter", n)
-		if n == 0 {
-			reason = "no other voter is in sync"
-		}
-		return 0, fmt.Errorf("transfer leadership: %s, or elections are static", reason)
+	if to == 0 && n == 0 {
+		return 0, errors.New("transfer leadership: no other voter is in sync")
+	}
+	if to == 0 {
+		return 0, fmt.Errorf("transfer leadership: node %d is not a voter", n)
 	}
 	c.startLeaderTransfer(to)
 	return to.Node(), nil
@@ -89,29 +88,6 @@ func (c *Core) renewLeaderTransfer() {
 	transfer.to = 0
 }
 
-// transferToFixedLeader hands the leadership to the node that the configuration names as the permanent leader, as soon
-// as that node is in sync.
-//
-// It waits while that node still needs entries from a damaged segment of this node. A transfer could not finish before
-// the segment is replaced, and raft would meanwhile refuse the checkpoint that the replacement needs.
-func (c *Core) transferToFixedLeader() {
-	fixedLeader, matchIndex := c.reachableFixedLeader()
-	if slices.Contains(c.inSync(), fixedLeader) && matchIndex > c.repairs.blockedSegmentEnd {
-		c.startLeaderTransfer(fixedLeader)
-	}
-}
-
-// reachableFixedLeader returns the raft id of the node that is configured as the permanent leader, and the index of the
-// last entry that it has replicated from this temporary leader. The id is 0 if that node has not responded recently.
-func (c *Core) reachableFixedLeader() (fixedLeader PeerID, matchIndex uint64) {
-	c.rawNode.WithProgress(func(id uint64, _ raft.ProgressType, pr tracker.Progress) {
-		if p := PeerID(id); p.Node() == c.cfg.Preferred && c.heardRecently(p) {
-			fixedLeader, matchIndex = p, pr.Match
-		}
-	})
-	return fixedLeader, matchIndex
-}
-
 // transferIfStalled transfers leadership if another node would do better, because this node's disk is stuck, or because
 // damage keeps this node from reading the catalog.
 func (c *Core) transferIfStalled() {
@@ -119,7 +95,7 @@ func (c *Core) transferIfStalled() {
 	// A new leader needs a moment to bring its catalog (the cluster's metadata) up to date. Taking longer means
 	// trouble.
 	cannotStart := !c.catalogIsCurrent() && !c.justElected()
-	if c.hasFixedLeader() || !diskLags && !cannotStart {
+	if !diskLags && !cannotStart {
 		return
 	}
 	if to := c.successorAmong(c.inSync()); to != 0 {

@@ -8,7 +8,6 @@
 //	timeout 5000              # ms after which an append fails; default 5000
 //	max_lag 1000              # records by which a follower in sync may be behind; default 1000
 //	heartbeat 2000            # ms between reports of followers; default 2000
-//	election auto             # or static: only the node marked leader takes appends; default auto
 //	election_timeout 1000     # ms without a leader before a follower campaigns; default 1000
 //
 // A time may have a unit instead, as in 5s. Words are separated by spaces and tabs. # starts a comment.
@@ -42,8 +41,6 @@ type Conf struct {
 	MaxLag uint64
 	// Heartbeat is the interval between reports of a follower to the leader.
 	Heartbeat time.Duration
-	// Static makes the preferred node the only one that leads.
-	Static bool
 	// ElectionTimeout is the time without a leader after which a follower campaigns.
 	ElectionTimeout time.Duration
 }
@@ -153,9 +150,11 @@ func (c *Conf) set(key, value string) (err error) {
 	case "election_timeout":
 		c.ElectionTimeout, err = parseDuration(value, MinElectionTimeout)
 	case "election":
-		c.Static = value == "static"
-		if !c.Static && value != "auto" {
-			err = errors.New("must be auto or static")
+		if value == "static" {
+			err = errors.New("is no longer supported, because the nodes always elect their leader: remove this line; " +
+				"the node marked leader stays the preferred leader, which a new cluster elects first")
+		} else if value != "auto" {
+			err = errors.New("must be auto")
 		}
 	}
 	return err

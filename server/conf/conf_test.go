@@ -9,11 +9,11 @@ import (
 
 func TestParse(t *testing.T) {
 	c, err := Parse("f", []byte("# a cluster\nnode 1 192.168.1.10 9001 leader\r\n\tnode  2 [::1]\t9002 follower # two\nnode 3 c.example 9003 follower\n\n"+
-		"quorum 3\ntimeout 0.5 s\nmax_lag 10\nheartbeat 200\nelection static\nelection_timeout 300"))
+		"quorum 3\ntimeout 0.5 s\nmax_lag 10\nheartbeat 200\nelection auto\nelection_timeout 300"))
 	require.NoError(t, err)
 	require.Equal(t, Conf{
 		Nodes:  []Node{{1, "192.168.1.10", 9001, true}, {2, "::1", 9002, false}, {3, "c.example", 9003, false}},
-		Quorum: 3, Timeout: 500 * time.Millisecond, MaxLag: 10, Heartbeat: 200 * time.Millisecond, Static: true, ElectionTimeout: 300 * time.Millisecond,
+		Quorum: 3, Timeout: 500 * time.Millisecond, MaxLag: 10, Heartbeat: 200 * time.Millisecond, ElectionTimeout: 300 * time.Millisecond,
 	}, c)
 	require.Equal(t, "[::1]:9002", c.Nodes[1].Address())
 	require.EqualValues(t, 1, c.Preferred())
@@ -32,7 +32,6 @@ func TestDefaults(t *testing.T) {
 	require.EqualValues(t, 1000, c.MaxLag)
 	require.Equal(t, 2*time.Second, c.Heartbeat)
 	require.Equal(t, time.Second, c.ElectionTimeout)
-	require.False(t, c.Static)
 }
 
 // Parse returns all faults at once, each with its line.
@@ -54,7 +53,7 @@ f:6: quorum: must have a value
 f:7: quorum "0": must be a number from 1 to 31
 f:8: quorum is already on line 7
 f:9: timeout "-1": must be from 1ms to 1d
-f:10: election "maybe": must be auto or static
+f:10: election "maybe": must be auto
 f:11: election_timeout "1": must be from 50ms to 1d`,
 	} {
 		_, err := Parse("f", []byte(text))
@@ -74,4 +73,10 @@ func FuzzParse(f *testing.F) {
 		require.True(t, c.Quorum == 0 || c.Quorum >= len(c.Nodes)/2+1)
 		require.LessOrEqual(t, c.Quorum, len(c.Nodes))
 	})
+}
+
+func TestStaticElectionIsRefused(t *testing.T) {
+	_, err := Parse("f", []byte("node 1 a 9001 leader\nelection static\n"))
+	require.ErrorContains(t, err, `f:2: election "static": is no longer supported`)
+	require.ErrorContains(t, err, "the node marked leader stays the preferred leader")
 }

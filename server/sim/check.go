@@ -337,8 +337,8 @@ func (w *world) nextVoters(leader *core.Status) (next [][]core.PeerID) {
 		return replaces(leader.Voters, p) || slices.Contains(leader.Standbys, p.Node())
 	})
 	// The leader promotes learners in pairs, to keep the number of voters odd. It promotes a single one only if the
-	// number is even, the quorum needs more voters, or the leader is fixed.
-	promotesSingly := size%2 == 0 || w.plan.quorum > size || w.plan.fixedLeader
+	// number is even, or the quorum needs more voters.
+	promotesSingly := size%2 == 0 || w.plan.quorum > size
 	// The intact voters must be a majority of the new set, or else be all of the old set. For example, growing from 5
 	// to 7 voters needs 4 intact ones, and growing from 1 to 3 needs 1.
 	canGrowBy := func(added int) bool { return intact >= min((size+added)/2+1, size) }
@@ -437,7 +437,7 @@ func (n *node) checkNewCommits(status *core.Status) {
 // checkMembers checks that each Raft member is in the leader's list of nodes, and that the number of voters is odd
 // unless the run's configuration can force an even number.
 func (n *node) checkMembers(s *core.Status) {
-	staysOdd := n.plan.initialVoters%2 == 1 && n.plan.removals == 0 && n.plan.quorum == 0 && !n.plan.fixedLeader
+	staysOdd := n.plan.initialVoters%2 == 1 && n.plan.removals == 0 && n.plan.quorum == 0
 	if staysOdd && n.stats.Switches == 0 && len(s.Voters) > 0 && len(s.Voters)%2 == 0 {
 		n.failRun("node %d has %d voters", n.id, len(s.Voters))
 	}

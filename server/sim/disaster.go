@@ -293,7 +293,6 @@ func (w *world) replaceNodesAndClients(survivor *node) {
 	}
 	w.plan.initialVoters = 1
 	w.plan.quorum = 0 // a majority
-	w.plan.fixedLeader = false
 	survivorWasStandby := survivor.standby
 	for _, n := range w.nodes {
 		// The survivor's site gets the voters, and the other site the standbys.

@@ -266,7 +266,6 @@ func coreConfig(n *node) core.Config {
 		Join:            n.waitsToJoin,
 		MaxLevel:        n.version.maxLevel,
 		Preferred:       preferred,
-		Static:          n.plan.fixedLeader && !n.waitsToJoin,
 		Quorum:          n.plan.quorum,
 		MaxLag:          maxLag,
 		RecentBytes:     n.plan.recentBytes,

@@ -14,7 +14,6 @@ import (
 type plan struct {
 	nodes, quorum, clients int
 	initialVoters          int           // the other nodes are added later
-	fixedLeader            bool          // only the preferred node leads
 	steady                 bool          // there are no faults: see removeFaults
 	startWithin            time.Duration // all nodes boot for the first time within this period
 
@@ -163,7 +162,6 @@ func (w *world) drawCluster() plan {
 	p := plan{
 		nodes:         cmp.Or(w.opts.Nodes, pick(r, 1, 2, 3, 3, 3, 3, 4, 5, 5, 7)),
 		clients:       1 + r.IntN(6),
-		fixedLeader:   r.IntN(8) == 0,
 		startWithin:   time.Duration(r.IntN(3000)) * time.Millisecond,
 		networkDelay:  time.Duration(1+r.IntN(50)) * time.Millisecond,
 		writeTime:     time.Duration(1+r.IntN(40)) * time.Millisecond,

@@ -207,7 +207,7 @@ var failovers = faults{freezes: 8 * time.Second, partitions: 8 * time.Second, tr
 // The hardware is fast, the quorum is a majority, and all nodes are voters from the start.
 func (p *plan) focus(nodes int, w workloads, f faults) {
 	p.nodes, p.initialVoters, p.sitePlan = nodes, nodes, sitePlan{}
-	p.quorum, p.fixedLeader = 0, false
+	p.quorum = 0
 	p.workloads, p.faults = w, f
 	p.slowness = slowness{}
 	p.bucket.mistakePlan = mistakePlan{}

@@ -61,8 +61,8 @@ func (w *world) checkFailover() {
 	if !ok || w.plan.slowness == (slowness{}) {
 		return
 	}
-	// Skip clusters that cannot continue without this node: the leader is fixed, or too few voters would remain.
-	needsLeader := w.plan.fixedLeader || len(status.Voters) < 3 || w.plan.quorum >= len(status.Voters)
+	// Skip clusters that cannot continue without this node, because too few voters would remain.
+	needsLeader := len(status.Voters) < 3 || w.plan.quorum >= len(status.Voters)
 	if needsLeader || !w.converged() {
 		return
 	}

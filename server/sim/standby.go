@@ -69,7 +69,7 @@ func (w *world) drawStandbys(p *plan) {
 func (p *plan) setStandbys(count int) {
 	p.standbys = count
 	p.initialVoters = min(p.initialVoters, p.nodes-count)
-	p.quorum, p.fixedLeader = 0, false
+	p.quorum = 0
 }
 
 // scheduleStandbyFaults starts the recurring switches of sites, failures of the link between them, and rehearsals.

@@ -61,14 +61,14 @@ type keeper struct {
 	done    chan struct{}
 }
 
-// startKeepers starts three nodes, whose cluster.conf also has the given lines, and waits until they are ready.
-func startKeepers(t *testing.T, lines string) (nodes [3]keeper) {
+// startKeepers starts three nodes, and waits until they are ready.
+func startKeepers(t *testing.T) (nodes [3]keeper) {
 	ports := harness.FreePorts(t, len(nodes))
 	var addresses []string
 	for _, port := range ports {
 		addresses = append(addresses, fmt.Sprint("127.0.0.1:", port))
 	}
-	file := write(t, "cluster.conf", harness.ClusterConf(addresses...)+lines)
+	file := write(t, "cluster.conf", harness.ClusterConf(addresses...))
 	for i, port := range ports {
 		args := []string{fmt.Sprint(port), t.TempDir(), file, fmt.Sprint(i + 1), "--keep-quorum"}
 		nodes[i] = keeper{address: addresses[i], args: args}.start(t)
@@ -119,7 +119,7 @@ func stopKeepers(t *testing.T, nodes ...keeper) {
 
 func TestKeepQuorum(t *testing.T) {
 	t.Parallel()
-	nodes := startKeepers(t, "")
+	nodes := startKeepers(t)
 	stopKeepers(t, nodes[0])
 
 	nodes[2].awaitReady(t)
@@ -132,12 +132,4 @@ func TestKeepQuorum(t *testing.T) {
 
 	// Each of the last two nodes needs the other, and the very last one has no leader.
 	stopKeepers(t, nodes[0], nodes[1])
-}
-
-// Without elections, the followers still call node 1 their leader after it has stopped.
-func TestKeepQuorumWithoutStaticLeader(t *testing.T) {
-	t.Parallel()
-	nodes := startKeepers(t, "election static\n")
-	stopKeepers(t, nodes[0])
-	stopKeepers(t, nodes[1], nodes[2])
 }

@@ -10,6 +10,7 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -147,8 +148,8 @@ func expand(arguments, dir string) []string {
 	return fields
 }
 
-// start starts a single server or the nodes of a cluster, and waits until they are ready. Only node 1 can lead, so
-// that a busy machine cannot move the leadership in the middle of a script.
+// start starts a single server or the nodes of a cluster, and waits until they are ready. Node 1 leads
+// afterwards. The election timeout is long, so that a busy machine does not move the leadership during a script.
 func start(t testing.TB, nodes ...*harness.Node) {
 	t.Helper()
 	var addresses []string
@@ -157,7 +158,7 @@ func start(t testing.TB, nodes ...*harness.Node) {
 	}
 	for _, n := range nodes {
 		if len(nodes) > 1 {
-			n.Configure(harness.ClusterConf(addresses...) + "election static\ntimeout 60000\n")
+			n.Configure(harness.ClusterConf(addresses...) + "election_timeout 4000\ntimeout 60000\n")
 		}
 		n.Start()
 	}
@@ -171,6 +172,17 @@ func start(t testing.TB, nodes ...*harness.Node) {
 			return get("http://" + n.Address() + "/readyz")
 		})
 	}
+	if len(nodes) == 1 {
+		return
+	}
+	harness.Eventually(t, "node 1 to lead", func() error {
+		secret := nodes[0].Flags[slices.Index(nodes[0].Flags, "--cluster-secret-file")+1]
+		transfer := harness.ClientArgs("cluster transfer", strings.Join(addresses, ","), "1", "--key-file", secret)
+		if result := harness.RunClient(t, nil, transfer...); result.Code != 0 {
+			return errors.New(result.Stderr)
+		}
+		return nil
+	})
 }
 
 // get returns an error unless a URL responds with a success.

@@ -64,13 +64,6 @@ var faults = []fault{
 		alerts: []string{"ZueNoLeader", "ZueServerDown"},
 	},
 	{
-		name:   "the static leader is down",
-		nodes:  3,
-		conf:   calm + "election static\n",
-		cause:  stopFirst,
-		reason: "no_leader",
-	},
-	{
 		name: "too few nodes are in sync", nodes: 3, conf: calm + "quorum 3\n", cause: stopFollower, reason: "not_in_sync", ready: true,
 		alerts: []string{"ZueReplicaNotInSync"},
 	},
@@ -544,8 +537,6 @@ func (s *scene) stopNodes(nodes ...*node) (restart func()) {
 }
 
 func stopMajority(s *scene) func() { return s.stopNodes(s.nodes[1:]...) }
-
-func stopFirst(s *scene) func() { return s.stopNodes(s.nodes[0]) }
 
 func stopFollower(s *scene) func() {
 	_, followers := s.roles()

@@ -150,13 +150,13 @@ func CheckAddress(s string) (loopback bool, err error) {
 }
 
 // Resign hands the leadership to another node before a shutdown, and waits a few election timeouts for the new leader.
-// It does nothing on a follower, on the only voter, or if cluster.conf fixes the leader. Failures are only logged.
+// It does nothing on a follower, or on the only voter. Failures are only logged.
 func (c *Cluster) Resign(ctx context.Context) {
 	conf := c.opts.Conf
 	ctx, cancel := context.WithTimeout(ctx, core.SlowStepTimeouts*conf.ElectionTimeout)
 	defer cancel()
 	st, err := c.node.Status(ctx)
-	if err != nil || st.Role != core.RoleLeader || len(st.Voters) < 2 || conf.Static {
+	if err != nil || st.Role != core.RoleLeader || len(st.Voters) < 2 {
 		return
 	}
 	to := c.successor(&st)

@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"errors"
 	"slices"
 	"time"
 
@@ -33,9 +32,8 @@ func (c *Cluster) Observation() Observation {
 // setObservation caches the node's latest Raft status. It also notes when the node last had a working leader, or needed
 // none, so that the server can report how long it has been without one.
 func (c *Cluster) setObservation(st *core.Status, links map[core.NodeID]peerLink) {
-	// Check the connection, because followers keep naming a leader that is down if cluster.conf fixes the leader.
+	// Check the connection, because a follower names a leader that is down until its election timeout has passed.
 	connectedToLeader := links[st.Leader.Node()].up
-	isActiveLeader := st.Role == core.RoleLeader && !errors.Is(st.Refusal, core.ErrNotLeader)
 	waitsToBeAdded := st.Role == core.RoleWaiting && len(st.Missing) == 0 && c.MayBootstrap()
 	needsNoLeader := st.Role == core.RoleRemoved || waitsToBeAdded
 	c.mu.Lock()
@@ -45,7 +43,7 @@ func (c *Cluster) setObservation(st *core.Status, links map[core.NodeID]peerLink
 	}
 	c.last.Status = *st
 	c.last.At = time.Now()
-	if connectedToLeader || isActiveLeader || needsNoLeader {
+	if connectedToLeader || st.Role == core.RoleLeader || needsNoLeader {
 		c.last.LastHadLeader = c.last.At
 	}
 }
