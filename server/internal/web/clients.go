@@ -40,8 +40,6 @@ func (s *Server) listClients(x *session, _ *struct{}) (all clusterClients, err e
 		found := nodeClients{Node: n.Node, Error: n.Error, ClientList: api.ClientList{Clients: []api.Client{}}}
 		if n.Clients != nil {
 			found.ClientList = *n.Clients
-		} else if n.Error == "" {
-			found.Error = "it runs an older version, which reports its connections only to zue-client"
 		}
 		count += len(found.Clients)
 		all.Nodes = append(all.Nodes, found)

@@ -183,6 +183,7 @@ func (n *node) versions(ctx context.Context, serverBinary string) (map[string]st
 // (like Kafka's metadata.version). The build must already be uploaded to all machines.
 func (c *Cluster) checkVersions(ctx context.Context, id string) error {
 	var lowered uint8 // for a downgrade, the highest format level that the build supports; otherwise 0
+	addsLevels := false
 	for _, n := range c.choose(running) {
 		old, err := n.versions(ctx, serverPath)
 		if err != nil {
@@ -195,17 +196,25 @@ func (c *Cluster) checkVersions(ctx context.Context, id string) error {
 		if highestLevel(next) < highestLevel(old) {
 			lowered = highestLevel(next)
 		}
+		addsLevels = addsLevels || highestLevel(next) > highestLevel(old)
 		delete(old, "level") // the only version that may differ
 		for _, name := range sortedKeys(old) {
-			if version, ok := next[name]; ok && version != old[name] { // older programs may not print all versions
+			if version := next[name]; version != old[name] {
 				return fmt.Errorf("%v runs %s version %s, and build %s has version %s: "+
 					"they cannot work together, so the nodes cannot be upgraded one after the other",
 					n, name, old[name], id, version)
 			}
 		}
 	}
-	if lowered == 0 {
-		return nil // without asking the cluster, so that an upgrade can replace servers that do not respond
+	if lowered != 0 {
+		return c.checkLevel(ctx, id, lowered)
 	}
-	return c.checkLevel(ctx, id, lowered)
+	if !addsLevels {
+		return nil
+	}
+	v, err := c.fetchStatus(ctx)
+	if err != nil {
+		return nil // an upgrade must be able to replace servers that do not respond
+	}
+	return v.checkMinLevel()
 }

@@ -230,9 +230,6 @@ func (v *view) pendingReload(n *node) string {
 		switch st := one.Status; {
 		case st == nil || len(v.Nodes) > 1 && one.ID != uint16(n.ID):
 			// No response, or the status of another node.
-		case st.Security.TLS == "":
-			// Only an old server reports no TLS mode at all.
-			return fmt.Sprintf("%v cannot reload files: upgrade it", n)
 		case !n.installed.hasShortSecret() && !slices.Equal(st.Security.Secrets, names) &&
 			!slices.Equal(st.Security.Secrets, olderNames):
 			return fmt.Sprintf("%v has not loaded its secrets", n)

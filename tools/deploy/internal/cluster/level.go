@@ -9,8 +9,8 @@ import (
 // highestLevel returns the highest format level (like Kafka's metadata.version) that a binary supports, given the
 // parsed output of its --version.
 func highestLevel(versions map[string]string) uint8 {
-	level, _ := strconv.ParseUint(versions["level"], 10, 8) // a program that names no level knows the first one
-	return uint8(max(level, 1))
+	level, _ := strconv.ParseUint(versions["level"], 10, 8)
+	return uint8(level)
 }
 
 // level returns the cluster's format level (like Kafka's metadata.version), or 0 if no node reports one.
@@ -36,6 +36,20 @@ func (c *Cluster) checkLevel(ctx context.Context, id string, maxLevel uint8) err
 			v.level(), id, maxLevel)
 	}
 	return nil
+}
+
+// minLevel is the lowest format level at which today's servers accept changes.
+const minLevel = 3
+
+// checkMinLevel prevents a rolling upgrade of a cluster below minLevel. Appends would fail from the moment at which an
+// upgraded node leads, and the servers would then raise the level, after which there may be no way back.
+func (v *view) checkMinLevel() error {
+	if v.level() == 0 || v.level() >= minLevel {
+		return nil
+	}
+	return fmt.Errorf("the cluster has format level %d, and a rolling upgrade needs level %d: run "+
+		`"zue-client cluster raise-level %[2]d" first or, if the servers do not know that level, take a backup, `+
+		`and stop them with "zue-deploy down"`, v.level(), minLevel)
 }
 
 // suggestLevel tells the operator how to raise the format level (like Kafka's metadata.version) if the running binaries
