@@ -297,7 +297,7 @@ func (c *Catalog) Commit(index uint64) {
 
 // Rebootstrap prepares the catalog for forming a new cluster from an existing log, as a restore does. All added entries
 // must be committed. Other nodes learn the result from the next checkpoint. Rebootstrap
-//   - raises the format level to at least level;
+//   - raises the format level to at least level and [MinLevel];
 //   - preserves the topic ids, provided that [Catalog.SetCluster] was called with the id of the former cluster;
 //   - forgets how far the former members had compacted their logs;
 //   - permits the cleaner to rewrite all existing entries;
@@ -306,7 +306,7 @@ func (c *Catalog) Commit(index uint64) {
 func (c *Catalog) Rebootstrap(random uint32, level Level) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.log.state.committed.level = max(c.log.state.committed.level, level, FirstLevel)
+	c.log.state.committed.level = max(c.log.state.committed.level, level, MinLevel)
 	c.topics.retireCluster()
 	c.topics.forgetCompactionToggles()
 	c.clock.rebootstrap(c.log.nextIndex - 1)

@@ -322,10 +322,10 @@ func TestLevelEntry(t *testing.T) {
 }
 
 func TestFeatureIsRefusedBelowItsLevel(t *testing.T) {
-	err := FirstLevel.Require(StandbyLevel, "a standby")
+	err := MinLevel.Require(SafeDefaultsLevel, "a feature")
 	require.ErrorIs(t, err, ErrLevel)
-	require.ErrorContains(t, err, "a standby needs level 2, not 1")
-	require.NoError(t, StandbyLevel.Require(StandbyLevel, "a standby"))
+	require.ErrorContains(t, err, "a feature needs level 4, not 3")
+	require.NoError(t, SafeDefaultsLevel.Require(SafeDefaultsLevel, "a feature"))
 }
 
 // A trim fails if a partition is gone. Retention covers many topics in one entry, so one deleted topic must not stop

@@ -220,12 +220,11 @@ func (s *tables) planChange(ch *Change, view views, counters *topicCounters) (ch
 		return changePlan{}, err
 	}
 	result := plan.oldSettings.with(plan.settingsChange)
-	level := s.log.state.committed.level
-	if err := result.checkStorage(ch, plan.oldSettings, level, s.topics.policies.defaults); err != nil {
+	if err := result.checkStorage(ch, plan.oldSettings, s.topics.policies.defaults); err != nil {
 		return changePlan{}, err
 	}
 	if ch.ReplicationFactor > 0 {
-		if err := level.Require(SafeDefaultsLevel, "a replication factor"); err != nil {
+		if err := s.log.state.committed.level.Require(SafeDefaultsLevel, "a replication factor"); err != nil {
 			return changePlan{}, fmt.Errorf("%w: %w", ErrSetting, err)
 		}
 	}

@@ -8,7 +8,7 @@ import (
 	"github.com/zue-log/zue/replication/internal/field"
 )
 
-// controlDefaultRetention is the type byte of the log entry that records a [DefaultRetention]. It needs StandbyLevel.
+// controlDefaultRetention is the type byte of the log entry that records a [DefaultRetention].
 var controlDefaultRetention = defineControl(0x1b)
 
 // DefaultOffsetsRetention is how long a node without --offsets-retention keeps unused offsets at least.

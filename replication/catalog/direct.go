@@ -24,7 +24,7 @@ const (
 // batch can be uploaded again.
 var ErrGeneration = errors.New("the upload to the bucket has taken too long, or the leader has changed: retry")
 
-// controlGeneration is the type byte of the log entry that replaces the [Generation]. It needs DirectLevel.
+// controlGeneration is the type byte of the log entry that replaces the [Generation].
 var controlGeneration = defineControl(0x1d)
 
 // Generation is the state from which bundles get their generation.
@@ -72,9 +72,6 @@ func SetIncomplete(term uint64, incomplete bool) *Proposal {
 
 func proposeGeneration(term uint64, change func(*Generation)) *Proposal {
 	return &Proposal{Conditional: true, Term: &term, encode: func(c *Catalog, _ Leader) ([]byte, error) {
-		if err := c.log.state.committed.level.Require(DirectLevel, "a generation"); err != nil {
-			return nil, err
-		}
 		g := *c.generation.latest()
 		change(&g)
 		return g.appendTo([]byte{controlGeneration}), nil
@@ -178,14 +175,9 @@ func (r ObjectReader) DirectTopics() DirectTopics {
 
 // checkStorage validates the setting storage, and the settings that a direct topic cannot have. old holds the settings
 // before the change, and s those after it.
-func (s settings) checkStorage(ch *Change, old settings, level Level, defaults Policy) error {
+func (s settings) checkStorage(ch *Change, old settings, defaults Policy) error {
 	p, t := s.policy(defaults), s.table()
 	was := old.table()
-	if t.has(Storage) {
-		if err := level.Require(DirectLevel, Storage.String()); err != nil {
-			return fmt.Errorf("%w: %w", ErrSetting, err)
-		}
-	}
 	refuse := func(setting Setting, reason string) error {
 		return settingError(fmt.Sprintf("%s=%s: a topic with %s=%s %s", setting, t.value(setting), Storage,
 			directStorage, reason))

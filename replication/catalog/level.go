@@ -12,11 +12,15 @@ type Level uint8
 // FirstLevel is the format level of a log in which no entry declares a level. Release 0.9 knows only this one.
 const FirstLevel Level = 1
 
-// StandbyLevel is the format level that a cluster needs in order to have standbys.
+// StandbyLevel is the format level from which checkpoints, state files and snapshots have the fields for standbys.
 const StandbyLevel Level = 2
 
-// DirectLevel is the format level that a cluster needs in order to have direct topics.
+// DirectLevel is the format level from which checkpoints have the fields for direct topics.
 const DirectLevel Level = 3
+
+// MinLevel is the lowest format level at which a cluster accepts changes. A log of a lower level can be read and
+// replicated, and its leader raises it to this one.
+const MinLevel = DirectLevel
 
 // SafeDefaultsLevel is the format level from which the nodes apply the safer defaults that they must all agree on, and
 // write the records that these need.
@@ -62,6 +66,11 @@ func (r *Reader) Level() Level {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
 	return r.log.state.committed.level
+}
+
+// Levels returns the committed format level, and the level that the log will have if all its entries are committed.
+func (c *Catalog) Levels() (committed, latest Level) {
+	return c.log.state.committed.level, c.log.state.latest().level
 }
 
 // Require returns an error that wraps [ErrLevel] if a feature needs a higher level than l.

@@ -148,7 +148,7 @@ func (c *Catalog) IsReadOnlyDrill() bool {
 
 // Promote is like [Catalog.Rebootstrap], and also adds p to the log's promotions.
 func (c *Catalog) Promote(p Promotion, random uint32) {
-	c.Rebootstrap(random, StandbyLevel)
+	c.Rebootstrap(random, MinLevel)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	all := append(slices.Clone(c.promotions.committed), p)

@@ -60,8 +60,7 @@ const (
 	ValueSchemaValidation
 )
 
-// Storage is Zue's setting for where a topic's batches are written: to the log, or directly to the bucket. It needs
-// [DirectLevel].
+// Storage is Zue's setting for where a topic's batches are written: to the log, or directly to the bucket.
 const Storage Setting = ValueSchemaValidation + 1
 
 // replicationFactor is a hidden setting, which only [Change.ReplicationFactor] sets. It needs [SafeDefaultsLevel].

@@ -11,7 +11,7 @@ import (
 // maxTerms is the number of term ids that a log remembers.
 const maxTerms = 100
 
-// controlTerm is the type byte of the log entry that records a [Term]. It needs StandbyLevel.
+// controlTerm is the type byte of the log entry that records a [Term].
 var controlTerm = defineControl(0x1c)
 
 // Term gives one of Raft's terms a random id. The number of a term is not unique, because a voter that restarts from an

@@ -85,6 +85,7 @@ func TestGrowAfterRecovery(t *testing.T) {
 	require.NoError(t, source.Close())
 	s, n := newSolo(t)
 	n.disk, s.now = old.led.disk, old.now
+	n.maxLevel, n.newNodesLevel = catalog.MinLevel, catalog.MinLevel // the level of a recovered log
 	n.boot()
 	s.tick(nil, 20)
 	n.clean()

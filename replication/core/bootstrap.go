@@ -91,11 +91,12 @@ func (c *Core) respondsToRecentHello(m *Message) bool {
 	return m.Kind == KindWelcome && c.ticks-sentTick <= 5*helloTicks
 }
 
-// missingNodes returns the configured nodes that the bootstrap is waiting for, because they have not been heard from
-// recently. The timeout is generous, because a node sends nothing while it saves its state.
+// missingNodes returns the configured nodes that the bootstrap is waiting for, because they are too old, or have not
+// been heard from recently. The timeout is generous, because a node sends nothing while it saves its state.
 func (c *Core) missingNodes() (missing []NodeID) {
 	for _, n := range c.otherInitialVoters() {
-		if m := c.bootstrap.contacts[n]; m == nil || c.ticks-m.lastHeardTick > c.slowStepTicks() {
+		m := c.bootstrap.contacts[n]
+		if m == nil || m.maxLevel < c.cfg.minLevel() || c.ticks-m.lastHeardTick > c.slowStepTicks() {
 			missing = append(missing, n)
 		}
 	}
@@ -204,7 +205,8 @@ func (c *Core) stepBootstrap(m *Message) {
 		}
 	case KindPromise:
 		// The level is too high only if this node was downgraded a moment ago. Its next hello corrects that.
-		invited := slices.Contains(m.InitialVoters, c.state.self) && m.Cluster != 0 && m.Level <= c.cfg.MaxLevel
+		servesLevel := c.cfg.minLevel() <= m.Level && m.Level <= c.cfg.MaxLevel
+		invited := slices.Contains(m.InitialVoters, c.state.self) && m.Cluster != 0 && servesLevel
 		if invited && !c.coordinatesBootstrap() && !c.cfg.Join && c.mayBootstrap() {
 			c.grantPromise(m)
 		}

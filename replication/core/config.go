@@ -25,7 +25,8 @@ type Config struct {
 	// While it returns false, the node can only join a cluster that exists.
 	MayBootstrap func() bool
 	// MaxLevel is the highest format level that the node supports. 0 means catalog.MaxLevel. With a lower level, the
-	// node behaves like an older version of Zue, so that one simulation can mix versions.
+	// node behaves like an older version of Zue, so that one simulation can mix versions. Below catalog.MinLevel, it
+	// accepts appends at any level, and so produces the logs that later versions must raise.
 	MaxLevel catalog.Level
 	// Preferred is the node that campaigns first in a new cluster.
 	Preferred NodeID
@@ -137,6 +138,14 @@ func (c Config) withDefaults() Config {
 	}
 	c.Nodes = slices.SortedFunc(slices.Values(c.Nodes), compareNodes)
 	return c
+}
+
+// minLevel returns the lowest format level at which the node accepts appends, and starts a new cluster.
+func (c *Config) minLevel() catalog.Level {
+	if c.MaxLevel < catalog.MinLevel {
+		return catalog.FirstLevel
+	}
+	return catalog.MinLevel
 }
 
 // hasBackup reports whether the log is continuously backed up.

@@ -399,10 +399,8 @@ func (c *Core) Tick() {
 		}
 	}
 	if c.singleServer != nil { // a single server runs without raft, and its appends never time out
-		c.tickRetention()     // record the time, and what the cleaner may remove
-		c.tickForgetAborted() // drop aborted transactions whose batches are gone
-		c.tickCheckpoint()    // append a snapshot of the metadata, if one is due
-		c.saveLazily()        // write the state file, if that is due
+		c.appendOwnEntries()
+		c.saveLazily() // write the state file, if that is due
 		return
 	}
 	if c.copier != nil {
@@ -435,11 +433,7 @@ func (c *Core) tickMember() {
 	switch {
 	case c.role == raft.StateLeader:
 		c.tickLeader()
-		c.recordTerm()
-		c.recordDefaultRetention()
-		c.tickRetention()
-		c.tickForgetAborted()
-		c.tickCheckpoint()
+		c.appendOwnEntries()
 	default:
 		c.reportIfDue()
 		c.announceCommit()
@@ -451,6 +445,19 @@ func (c *Core) tickMember() {
 	}
 	c.join() // only if this node is not a member yet
 	c.saveLazily()
+}
+
+// appendOwnEntries lets a leader or a single server append the control entries that are due.
+func (c *Core) appendOwnEntries() {
+	if c.belowMinLevel() {
+		c.raiseToMinLevel()
+		return
+	}
+	c.recordTerm()
+	c.recordDefaultRetention()
+	c.tickRetention()     // record the time, and what the cleaner may remove
+	c.tickForgetAborted() // drop aborted transactions whose batches are gone
+	c.tickCheckpoint()    // append a snapshot of the metadata, if one is due
 }
 
 // SlowStepTimeouts is the number of election timeouts for which a node waits for a step that needs several syncs or

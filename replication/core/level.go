@@ -79,11 +79,8 @@ func (c *Core) checkNewLevel(l catalog.Level) error {
 		return fmt.Errorf("the cluster has level %d, and the level never falls", now)
 	}
 	for _, p := range members(c.conf()) {
-		maxSupported := c.cfg.MaxLevel
-		if p != c.state.self {
-			maxSupported = c.membership.peer(p).report.MaxLevel
-		}
-		if maxSupported == 0 || !c.heardRecently(p) {
+		maxSupported := c.reportedLevel(p)
+		if maxSupported == 0 {
 			return fmt.Errorf("node %d has not reported its highest level recently: start or remove it, and try again",
 				p.Node())
 		}
@@ -97,16 +94,28 @@ func (c *Core) checkNewLevel(l catalog.Level) error {
 	return nil
 }
 
+// reportedLevel returns the highest format level that member p supports, or 0 if p has not reported it recently.
+func (c *Core) reportedLevel(p PeerID) catalog.Level {
+	switch {
+	case p == c.state.self:
+		return c.cfg.MaxLevel
+	case !c.heardRecently(p):
+		return 0
+	}
+	return c.membership.peer(p).report.MaxLevel
+}
+
 // knowsLevel reports whether member p supports the cluster's format level, and so can read all its entries. A member
-// that has not reported yet is assumed to support only the first level.
+// that has not reported yet is assumed to support only the first level. Below catalog.MinLevel, p must support that
+// level, because as a voter it would otherwise keep the cluster from reaching it.
 func (c *Core) knowsLevel(p PeerID) bool {
-	// The saved level is only an upper bound: it stays high for ever if the entry of a raise was lost. A raise that is
-	// not committed yet needs no check here, because checkNewLevel has asked the learners too.
+	// The saved level is only an upper bound: it stays high for ever if the entry of a raise was lost. A requested raise
+	// that is not committed yet needs no check here, because checkNewLevel has asked the learners too.
 	level := c.state.level
 	if c.catalogIsCurrent() {
 		level = c.catalog.Reader().Level()
 	}
-	return max(c.membership.peer(p).report.MaxLevel, catalog.FirstLevel) >= level
+	return max(c.membership.peer(p).report.MaxLevel, catalog.FirstLevel) >= max(level, c.cfg.minLevel())
 }
 
 // saveBeforeLevelChange prepares for writing an entry that may raise the format level (like Kafka's metadata.version).

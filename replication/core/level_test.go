@@ -84,7 +84,7 @@ func (s *cluster) requireLevel(want catalog.Level) {
 }
 
 func TestNewClusterStartsAtTheHighestCommonLevel(t *testing.T) {
-	for _, maxLevels := range [][]catalog.Level{{1}, {2}, {2, 2, 2}, {1, 2, 2}, {2, 2, 1}} {
+	for _, maxLevels := range [][]catalog.Level{{3}, {4}, {4, 4, 4}, {3, 4, 4}, {4, 4, 3}} {
 		t.Run(fmt.Sprint(maxLevels), func(t *testing.T) {
 			s := newNodes(t, maxLevels...)
 			s.bootAll()
@@ -93,7 +93,7 @@ func TestNewClusterStartsAtTheHighestCommonLevel(t *testing.T) {
 
 			// The level of a cluster that exists rises only on request.
 			for _, n := range s.nodes {
-				n.install(2)
+				n.install(4)
 			}
 			s.tick(nil, 60)
 			s.requireLevel(slices.Min(maxLevels))

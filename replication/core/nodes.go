@@ -290,7 +290,7 @@ type pendingAdd struct {
 // can do this. self is the leader's own address, which replaces the listed one unless it is empty. A single server
 // first starts raft, and appends wait in the meantime. The error is ErrChanging if the caller must try again.
 //
-// n.Standby matters only for a new node, because only [Core.Switch] changes it. A standby needs catalog.StandbyLevel.
+// n.Standby matters only for a new node, because only [Core.Switch] changes it.
 //
 // The change may still fail after AddNode has returned. It is done when [Core.Nodes] has it.
 func (c *Core) AddNode(n Node, self string) error {

@@ -199,6 +199,7 @@ func Promote(
 	if err := log.Sync(); err != nil {
 		return fmt.Errorf("promote the standby: %w", err)
 	}
+	st.level = max(st.level, catalog.MinLevel) // the new cluster's first checkpoint has at least this level
 	st.phase = phasePromoting
 	st.promotion = pendingPromotion{mode: mode, lastIndex: last.Index}
 	stateFile := log.State()

@@ -132,7 +132,7 @@ func (c *Core) ReportCleaning(r CleanerReport) Expiry {
 	if wantsToCleanFurther && c.err == nil {
 		c.reportNow() // asks the leader for permission
 	}
-	if c.err != nil || !c.leads() || !c.catalogIsCurrent() {
+	if c.err != nil || !c.leads() || !c.catalogIsCurrent() || c.belowMinLevel() {
 		return Expiry{}
 	}
 	earliestNow, _, _ := c.Clocks() // the lower bound, so that no record expires early
@@ -414,9 +414,10 @@ func (c *Core) cleanableIndex() uint64 {
 	return 0
 }
 
-// reportIfDue sends this follower's status to the leader, once every ReportTicks.
+// reportIfDue sends this follower's status to the leader, once every ReportTicks. Below catalog.MinLevel it does so at
+// each tick, because appends wait until the leader has heard from all voters.
 func (c *Core) reportIfDue() {
-	if c.ticks%uint64(c.cfg.ReportTicks) == 0 {
+	if c.ticks%uint64(c.cfg.ReportTicks) == 0 || c.state.level < c.cfg.minLevel() {
 		c.reportNow()
 	}
 }

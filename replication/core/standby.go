@@ -61,8 +61,7 @@ func hasNode(peers []PeerID, id NodeID) bool {
 	return slices.ContainsFunc(peers, func(p PeerID) bool { return p.Node() == id })
 }
 
-// checkStandby prepares a request to add the node n or to change its address. A listed node keeps its kind, and a new
-// standby needs the format level.
+// checkStandby prepares a request to add the node n or to change its address. A listed node keeps its kind.
 func (c *Core) checkStandby(n *Node) error {
 	c.processReady() // use the latest list
 	listed, isListed := c.state.nodeList.get(n.ID)
@@ -72,20 +71,21 @@ func (c *Core) checkStandby(n *Node) error {
 	case isListed:
 		n.Standby = listed.Standby
 	case n.Standby:
-		return c.requireStandbyLevel()
+		return c.checkMinLevel()
 	}
 	return nil
 }
 
-// requireStandbyLevel returns an error unless the cluster's format level allows standbys.
-func (c *Core) requireStandbyLevel() error {
+// checkMinLevel returns an error unless this leader's cluster has reached catalog.MinLevel. Below it, only those
+// changes of the list of nodes are possible that every version can read.
+func (c *Core) checkMinLevel() error {
 	if c.err != nil || !c.leads() || !c.catalogIsCurrent() {
 		return ErrChanging
 	}
-	if planted.Bug("standby below its level") {
-		return nil
+	if c.belowMinLevel() {
+		return c.oldLevelError()
 	}
-	return c.catalog.Reader().Level().Require(catalog.StandbyLevel, "a standby")
+	return nil
 }
 
 // termIDLifetime is the time after which a leader may give its term a new id. If Config.AwayTicks is shorter, the
@@ -245,7 +245,7 @@ func (c *Core) Switch(voters ...NodeID) error {
 
 // checkSwitch returns an error unless these nodes could take over from the current voters now.
 func (c *Core) checkSwitch(voters []NodeID) error {
-	if err := c.requireStandbyLevel(); err != nil {
+	if err := c.checkMinLevel(); err != nil {
 		return err
 	}
 	if required := max(c.cfg.Quorum, 1); len(voters) < required {

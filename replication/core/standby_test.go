@@ -18,7 +18,7 @@ import (
 
 // startSites starts three voters, of which node 1 leads, and that many standbys. The cluster has a compacted topic.
 func startSites(t *testing.T, standbys int) *history {
-	s := startThree(t, func(n *testNode) { n.checkpoint, n.maxLevel, n.quorum = 500, catalog.StandbyLevel, 0 })
+	s := startThree(t, func(n *testNode) { n.checkpoint, n.maxLevel, n.quorum = 500, catalog.MinLevel, 0 })
 	h := &history{cluster: s, led: s.nodes[0], others: s.nodes}
 	h.create(compacted...)
 	h.put(1, "early", []byte("v"))
@@ -34,7 +34,7 @@ func startSites(t *testing.T, standbys int) *history {
 func (s *cluster) bootNext() *testNode {
 	n := &testNode{
 		cluster: s, id: core.NodeID(len(s.nodes) + 1), disk: vfs.NewMem(), joins: true,
-		checkpoint: 500, maxLevel: catalog.StandbyLevel,
+		checkpoint: 500, maxLevel: catalog.MinLevel,
 	}
 	s.nodes = append(s.nodes, n)
 	n.boot()
@@ -97,15 +97,6 @@ func TestStandbyNeverVotes(t *testing.T) {
 		require.Equal(t, committed, n.core.Status().CommitIndex)
 		require.NotEqual(t, core.RoleLeader, n.core.Status().Role)
 	}
-}
-
-func TestStandbyNeedsItsLevel(t *testing.T) {
-	s := startUpgraded(t)
-	s.quorum = 0
-	n := s.bootNext()
-	require.ErrorContains(t, s.addStandby(n), "needs level 2")
-	require.NoError(t, s.leader().raise(catalog.StandbyLevel))
-	require.NoError(t, s.addStandby(n))
 }
 
 func TestCleaningResumesWithoutAStandby(t *testing.T) {

@@ -54,6 +54,9 @@ type Status struct {
 	// Refusal is the error with which this node, as the leader, would now refuse an append to an ordinary topic, or
 	// nil.
 	Refusal error
+	// OldLevel wraps [ErrOldLevel] if this node follows a leader below catalog.MinLevel, or cannot start a new cluster
+	// because another node is too old. Otherwise it is nil. A leader reports such a level in Refusal.
+	OldLevel error
 	// Missing has the nodes that the first start of the cluster is waiting for.
 	Missing []NodeID
 	// OldestWriteTicks is the number of ticks since the oldest unfinished write was issued; 0 if there is none.
@@ -190,6 +193,7 @@ func (c *Core) Status() Status {
 		s.ShorterRetention = checkRetention(c.cfg.DefaultRetention(), c.catalog)
 	}
 	s.Refusal = c.RefusalOfRecords()
+	s.OldLevel = c.oldLevelWarning(s.Role)
 	if len(c.tail.pendingWrites) > 0 {
 		s.OldestWriteTicks = c.ticks - c.tail.pendingWrites[0].issuedTick // age of the oldest unfinished disk write
 	}

@@ -255,5 +255,6 @@ func TestOutdatedSingleServerRefusesToStart(t *testing.T) {
 	require.True(t, src.InconsistentFiles)
 	_, err = src.Replace(t.Context(), "log", "log/old/damaged")
 	require.NoError(t, err)
+	n.maxLevel = catalog.MinLevel // the level of a salvaged log
 	n.boot()
 }

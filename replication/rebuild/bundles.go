@@ -9,7 +9,6 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/storage/batch"
 	"github.com/zue-log/zue/storage/bucket"
 	"github.com/zue-log/zue/storage/inspect"
@@ -52,7 +51,6 @@ func (s *Source) noteStub(row *batch.Row, body []byte, entryIndex uint64) {
 	}
 	if s.salvage.salvager != nil {
 		s.salvage.salvager.NoteStub(row.Partition, stub.Bundle)
-		s.Level = max(s.Level, catalog.DirectLevel) // the entry that raised the level may be lost
 	}
 	x := &s.bundles
 	if x.last == nil {

@@ -232,9 +232,6 @@ func (tiering *tierer) raiseGenerationIfDue(ctx context.Context) error {
 // floors computes the floors for a base backup whose snapshot is taken afterwards.
 func (u *Uploader) floors(ctx context.Context) (repository.Floors, error) {
 	metadata := u.opts.Node.Catalog()
-	if metadata.Level() < catalog.DirectLevel {
-		return repository.Floors{}, nil
-	}
 	// Read the generation before the stubs. A stub that is committed in between is then of this generation's time.
 	direct := metadata.Objects().DirectTopics()
 	floors := repository.Floors{
@@ -273,7 +270,7 @@ func (u *Uploader) floors(ctx context.Context) (repository.Floors, error) {
 func (tiering *tierer) reconcileBundles(ctx context.Context, p progress) error {
 	u := tiering.u
 	keeper := &tiering.bundles
-	if keeper.reconciledListing == p.listingCount || u.opts.Node.Catalog().Level() < catalog.DirectLevel {
+	if keeper.reconciledListing == p.listingCount {
 		return nil
 	}
 	if keeper.compared {

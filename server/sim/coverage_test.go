@@ -72,6 +72,6 @@ func TestDirectTopics(t *testing.T) {
 
 func TestStandbys(t *testing.T) {
 	requireCoverage(t, "standbys", "KeptLogs", "KeptPromotions", "ResumedPromotions", "Promotions", "AbandonedStandbys")
-	requireCoverage(t, "switches", "Switches", "RefusedStandbys")
+	requireCoverage(t, "switches", "Switches")
 	requireCoverage(t, "lost-site", "Drills", "FencedSites")
 }

@@ -41,10 +41,10 @@ func (b bundledBatches) resolve(body []byte) []byte {
 	return body
 }
 
-// createDirectTopic creates a direct topic, unless there are two already. It fails while the format level is too low.
+// createDirectTopic creates a direct topic, unless there are two already.
 func (b *bucketService) createDirectTopic(rng *stream) {
 	leader, _, ok := b.leader()
-	if !ok || len(b.catalog.Reader().Objects().DirectTopics().Topics) >= 2 {
+	if !ok || leader.version.isOld() || len(b.catalog.Reader().Objects().DirectTopics().Topics) >= 2 {
 		return
 	}
 	b.topicsCreated++

@@ -50,7 +50,6 @@ type Stats struct {
 
 	// Standbys.
 	Switches          int // requests to move the voters to the other site that a leader has accepted
-	RefusedStandbys   int // because of the format level
 	KeptLogs          int // complete logs that a standby has set aside, to copy the log again
 	Rehearsals        int // promotions of a copy of a standby's disk
 	Drills            int // Rehearsals as a drill that have used the bucket
@@ -283,11 +282,11 @@ func (w *world) addNode(leader, x *node) {
 	// If the leader is still a single server, save its disk for a later test of a rollback.
 	leader.snapshotIfSolo()
 	added := core.Node{ID: x.id, Address: x.address, Standby: x.standby && !listed(leader, x.id)}
+	if added.Standby && leader.version.isOld() {
+		return // the version has no standbys
+	}
 	err := leader.core.AddNode(added, leader.address)
 	w.tracef("%d: adds %+v: %v", leader.id, added, err)
-	if added.Standby {
-		w.checkStandbyLevel(x, err)
-	}
 	if err == nil {
 		w.stats.AddedNodes++
 	}

@@ -18,6 +18,7 @@ import (
 //     still be downgraded.
 //   - A node saves a level in its state file before it writes an entry of that level.
 //   - A node never applies a level that its version does not support.
+//   - A version that knows catalog.MinLevel appends nothing for clients below it, and raises the cluster to it.
 
 // version describes which version of Zue is installed on a node.
 type version struct {
@@ -26,21 +27,35 @@ type version struct {
 	lowestEver, highestEver catalog.Level
 }
 
+// isOld reports whether the version is from before catalog.MinLevel. The operator asks it for no standbys and no direct
+// topics.
+func (v version) isOld() bool { return v.maxLevel < catalog.MinLevel }
+
 // drawVersion chooses the version with which the next new node starts. Without upgrades, all nodes have the same one.
 func (w *world) drawVersion() version {
 	if !w.plan.upgrades && len(w.nodes) > 0 {
 		return w.nodes[0].version
 	}
-	level := drawLevel(w.random("first versions"))
-	if needsLevel := w.plan.standbys > 0 || w.hasDirectTopics(); needsLevel && !w.plan.upgrades {
-		level = catalog.MaxLevel
+	rng := w.random("first versions")
+	level := w.drawLevel(rng)
+	if w.lowestLevel() < catalog.MinLevel && rng.IntN(4) > 0 {
+		level = pick(rng, catalog.FirstLevel, catalog.StandbyLevel) // so that most of these runs begin with an old log
 	}
 	return version{maxLevel: level, lowestEver: level, highestEver: level}
 }
 
-// drawLevel returns a random one of the format levels that this program knows.
-func drawLevel(rng *stream) catalog.Level {
-	return catalog.FirstLevel + catalog.Level(rng.IntN(int(catalog.MaxLevel)))
+// lowestLevel returns the highest format level of the oldest version that the run may use.
+func (w *world) lowestLevel() catalog.Level {
+	if w.plan.upgrades && w.plan.oldVersions {
+		return catalog.FirstLevel
+	}
+	return catalog.MinLevel
+}
+
+// drawLevel returns the highest format level of a random version.
+func (w *world) drawLevel(rng *stream) catalog.Level {
+	lowest := w.lowestLevel()
+	return lowest + catalog.Level(rng.IntN(int(catalog.MaxLevel-lowest)+1))
 }
 
 // install replaces the node's version of Zue, which must not be running.
@@ -60,7 +75,7 @@ func (w *world) scheduleUpgrades() {
 	mean := w.random("plan of the upgrades").between(500*time.Millisecond, 6*time.Second)
 	w.everyRandomNode("upgrades", mean, func(n *node, rng *stream) {
 		// Prefer newer versions, so that all nodes have the newest one often enough.
-		level := max(drawLevel(rng), drawLevel(rng))
+		level := max(w.drawLevel(rng), w.drawLevel(rng))
 		if level == n.version.maxLevel {
 			return
 		}
@@ -77,6 +92,15 @@ func (w *world) scheduleUpgrades() {
 			leader.raiseLevel(leader.version.maxLevel)
 		}
 	})
+}
+
+// finishUpgrade gives the node a version that supports catalog.MinLevel, unless it has one. A cluster below that level
+// accepts no appends while it has voters of both kinds.
+func (n *node) finishUpgrade() {
+	if n.version.isOld() {
+		n.kill()
+		n.install(catalog.MinLevel)
+	}
 }
 
 // raiseLevel asks the node to raise the cluster's format level, without checking first whether the others support it.
@@ -149,6 +173,9 @@ func (n *node) checkLevels() {
 // checkInitialLevel checks that the cluster has at least the level that all initial voters have always supported. It is
 // called when a client's request has succeeded, because no client may see a lower level.
 func (n *node) checkInitialLevel() {
+	if got := n.core.Catalog().Level(); got < catalog.MinLevel && !n.version.isOld() {
+		n.failRun("node %d serves clients at level %d, which is too old for its version", n.id, got)
+	}
 	if n.stats.Rebootstraps > 0 {
 		return // the disaster may have struck before the level was committed
 	}

@@ -57,6 +57,7 @@ type workloads struct {
 	tiering      bool // has no effect without backup
 	direct       bool // direct topics; has no effect without tiering
 	upgrades     bool // the nodes get other versions, and the operator raises the format level
+	oldVersions  bool // with upgrades, the nodes also get versions from before catalog.MinLevel
 }
 
 // groupKind selects which kind of consumer or share groups a run exercises.
@@ -205,6 +206,7 @@ func (w *world) drawWorkloads() workloads {
 		tiering:      r.IntN(4) > 0,
 		imports:      r.IntN(4) == 0,
 		upgrades:     r.IntN(2) == 0,
+		oldVersions:  w.random("plan of the old versions").IntN(4) == 0, // rarely, because appends then often wait
 		direct:       r.IntN(3) > 0,
 	}
 }

@@ -41,12 +41,12 @@ var plantedBugs = []plantedBug{
 	{name: "end not recovered", profile: "disaster", violation: `node \d is missing`},
 
 	// Format levels.
-	{name: "initial level not written", profile: "elections", violation: "serves clients at level 1"},
+	{name: "initial level not written", profile: "elections", violation: "although all initial voters support"},
 	{name: "old member ignored", profile: "upgrades", violation: "has never supported"},
+	{name: "old voter ignored", profile: "upgrades", violation: "has never supported"},
 	{name: "level not saved first", profile: "upgrades", violation: "before it has saved that level"},
 
 	// Standbys.
-	{name: "standby below its level", profile: "switches", violation: "is added as a standby at level 1"},
 	{name: "standby votes", profile: "standbys", violation: "is a voter"},
 	{name: "switch not finished", profile: "switches", violation: "has not recovered"},
 	{name: "cleaning waits for a standby", profile: "standbys", violation: "cleaning still waits"},

@@ -65,7 +65,9 @@ var profiles = map[string]func(*plan){
 	},
 	// Nodes are upgraded and downgraded, and the format level is raised, while they lose power and disks.
 	"upgrades": func(p *plan) {
-		p.focus(3, workloads{upgrades: true}, faults{crashes: 5 * time.Second, wipes: 10 * time.Second})
+		oldVersions := p.upgrades // in half of the runs
+		p.focus(3, workloads{upgrades: true, oldVersions: oldVersions},
+			faults{crashes: 5 * time.Second, wipes: 10 * time.Second})
 	},
 	// Many records expire or are compacted.
 	"cleaning": func(p *plan) {

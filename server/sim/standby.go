@@ -17,7 +17,7 @@ import (
 // This file simulates a second site. Together with the checks of all other runs, it checks these guarantees of
 // docs/internals/standby.md:
 //
-//   - A standby needs the format level. It never votes, and its copy of an entry never counts for a quorum.
+//   - A standby never votes, and its copy of an entry never counts for a quorum.
 //   - A switch of sites loses nothing, and any leader finishes it.
 //   - Cleaning resumes without a standby that makes no progress.
 //   - A standby refuses a takeover while it hears from a leader.
@@ -96,26 +96,11 @@ func (w *world) droppedBySlowLink(m *core.Message) bool {
 	return w.now < to.cutUntil && (hasEntries || !to.starved) || w.now < from.cutUntil && !from.starved
 }
 
-// checkStandbyLevel checks the leader's response to a request to add x as a standby. If the format level is still too
-// low when the faults are over, the operator gives up, and makes x a voter.
-func (w *world) checkStandbyLevel(x *node, response error) {
-	if w.catalog.Reader().Level() >= catalog.StandbyLevel || errors.Is(response, core.ErrChanging) {
-		return
-	}
-	if leader, _, _ := w.leader(); response == nil && leader.modelIsCurrent() {
-		w.failRun("node %d is added as a standby at level %d", x.id, w.catalog.Reader().Level())
-	}
-	w.stats.RefusedStandbys++
-	if w.faultsOver {
-		x.standby, x.mayVote = false, true
-	}
-}
-
 // switchSite asks the leader to make the standbys voters, and the other way round. That may reverse a switch that is
 // still in progress. The operator does not ask while a node has lost its disk, or is damaged.
 func (w *world) switchSite() {
 	leader, status, ok := w.leader()
-	if !ok || w.now < leader.pausedUntil {
+	if !ok || w.now < leader.pausedUntil || leader.version.isOld() {
 		return
 	}
 	for _, p := range slices.Concat(status.Voters, status.Outgoing, status.Learners) {

@@ -205,6 +205,7 @@ func (w *world) converge() {
 	for _, n := range w.nodes {
 		n.fault = diskFault{}
 		n.pausedUntil = 0
+		n.finishUpgrade()
 	}
 	const timeout = 120 * time.Second
 	deadline := w.now + timeout

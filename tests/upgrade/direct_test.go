@@ -13,9 +13,6 @@ import (
 	"github.com/zue-log/zue/client"
 )
 
-// directLevel is the format level that direct topics need.
-const directLevel = 3
-
 var directSettings = client.Settings{"storage": "direct"}
 
 // directPartitions gives each node a partition of a direct topic.
@@ -31,12 +28,6 @@ func (w *workload) addDirectAppends() {
 	}
 	w.direct = w.addTask("direct appends", changer, 5, withKafkaClient(w, kgo.NewClient, nil, produceDirect))
 	w.addTransactions("direct-transactions", directSettings)
-}
-
-// requireRefusedDirectTopic checks that the cluster, whose level is too low, cannot get a direct topic.
-func (u *upgradeTest) requireRefusedDirectTopic() {
-	err := u.admin.CreateTopicsWith(u.t.Context(), 1, directSettings, "direct")
-	require.ErrorContains(u.t, err, fmt.Sprint("storage needs level ", directLevel))
 }
 
 // useDirectTopic creates a direct topic, and writes to it through all nodes. From then on, each check reads it too.

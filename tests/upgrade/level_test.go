@@ -34,9 +34,6 @@ func (u *upgradeTest) raiseLevel(oldLevel uint8) {
 	require.LessOrEqual(u.t, status.FormatLevel, oldLevel, "the level has risen by itself")
 	require.Greater(u.t, level, oldLevel, "the build tag nextlevel must add a level above those of all releases")
 
-	if status.FormatLevel < directLevel {
-		u.requireRefusedDirectTopic()
-	}
 	u.raiseLevelTo(level)
 	u.useDirectTopic()
 	refusal := fmt.Sprint("format level ", level)

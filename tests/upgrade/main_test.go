@@ -2,7 +2,8 @@
 
 // Package upgrade runs a cluster of real servers with all of Zue's features in use at once, and checks that faults lose
 // nothing. In TestUpgrade, the faults include upgrades from an earlier release, and downgrades to it. TestSoak runs one
-// version for a long time, and also looks for leaks. TestStandbyAfterUpgrade gives a cluster of release 0.9 a standby.
+// version for a long time, and also looks for leaks. TestStandbyAfterUpgrade gives a cluster of release 0.9 a standby,
+// and first_release_test.go has the other upgrades from format level 1.
 //
 // The tests share the workload (workload_test.go) and its checkers (check_test.go). The workload remembers the outcome
 // of each change that it requests. From time to time, a test pauses it, reads the contents of each node, and has the

@@ -12,11 +12,8 @@ import (
 	"github.com/zue-log/zue/net/api"
 )
 
-// standbyLevel is the format level that standbys need. Release 0.9 knows only level 1.
-const standbyLevel = 2
-
-// TestStandbyAfterUpgrade upgrades a cluster of release 0.9 under load, raises its format level, and adds a standby,
-// which must then have everything that both versions have written, both before and after its promotion.
+// TestStandbyAfterUpgrade upgrades a cluster of release 0.9 by stopping all its nodes, and adds a standby, which must
+// then have everything that both versions have written, both before and after its promotion.
 func TestStandbyAfterUpgrade(t *testing.T) {
 	old := readReleases(t)[0].build(t, "old")
 	u := &upgradeTest{rng: newRandom(t), old: old, new: currentVersion("new"), seen: map[encounter]bool{}}
@@ -30,21 +27,20 @@ func TestStandbyAfterUpgrade(t *testing.T) {
 	standby.Start()
 	u.awaitProgress()
 
-	// An old leader that ignored the request's new field would add the distant node as a future voter.
-	u.requireRefusedStandby(standby, "standby: unexpected property")
-	u.roll(u.new)
-	u.requireRefusedStandby(standby, "a standby needs level 2, not 1")
+	u.whilePaused(func() {
+		c.restartAll(u.new)
+		c.awaitLevel(minLevel)
+	})
+	u.awaitProgress()
 
-	u.raiseLevelTo(standbyLevel)
 	out, err := u.addStandby(standby)
 	require.NoError(t, err)
 	require.Contains(t, out, "node 4 is a standby")
-	u.raiseLevelTo(directLevel)
 	u.useDirectTopic() // the standby, and the cluster that it becomes, must be able to read it
 	u.awaitProgress()
 	u.whilePaused(func() {
 		u.awaitStatus(standby, "a standby that could be promoted", func(s api.Status) bool {
-			return s.Role == api.RoleStandby && s.FormatLevel == directLevel && s.Standby != nil && s.Standby.Complete
+			return s.Role == api.RoleStandby && s.FormatLevel == minLevel && s.Standby != nil && s.Standby.Complete
 		})
 		withStandby := *c
 		withStandby.nodes = append(slices.Clone(c.nodes), standby)
@@ -79,13 +75,4 @@ func (u *upgradeTest) checkPromotion(standby *node) {
 func (u *upgradeTest) addStandby(n *node) (string, error) {
 	return u.runClient(u.new, u.nodes, "", "cluster", "add", strconv.Itoa(n.ID), n.Address(), "--standby",
 		"--key-file", u.path("secret"))
-}
-
-// requireRefusedStandby requires that adding a standby fails with this text, and does not change the list of nodes.
-func (u *upgradeTest) requireRefusedStandby(n *node, refusal string) {
-	u.t.Helper()
-	_, err := u.addStandby(n)
-	require.ErrorContains(u.t, err, refusal)
-	u.t.Log(err)
-	require.Len(u.t, u.currentStatus(u.awaitHealthy()).Cluster.Nodes, len(u.nodes))
 }

@@ -19,8 +19,6 @@ type upgradeTest struct {
 	rng      *rand.Rand
 	old, new *version
 	seen     map[encounter]bool
-
-	oldIsFirstRelease bool
 }
 
 // encounter is a way in which one version has worked with the other.
@@ -48,7 +46,6 @@ func TestUpgrade(t *testing.T) {
 func testUpgrade(t *testing.T, rng *rand.Rand, old *version) {
 	u := &upgradeTest{rng: rng, old: old, new: currentVersion("new"), seen: map[encounter]bool{}}
 	oldLevel, withHigherLevel := maxLevel(t, old), u.new
-	u.oldIsFirstRelease = oldLevel == 1
 	if maxLevel(t, u.new) <= oldLevel {
 		withHigherLevel = buildWithTestLevel(t, "nextlevel")
 	}
@@ -94,36 +91,20 @@ func (u *upgradeTest) randomNode() *node { return u.nodes[u.rng.IntN(len(u.nodes
 func (u *upgradeTest) roll(v *version) {
 	u.t.Logf("rolling out the %s version", v.name)
 	failuresBefore := map[*task]int{}
-	countFailures := func() {
-		for _, task := range u.tasks {
-			failuresBefore[task] = task.failures()
-		}
+	for _, task := range u.tasks {
+		failuresBefore[task] = task.failures()
 	}
-	requireNoFailures := func() {
-		for _, task := range u.tasks {
-			if task.kind == appender {
-				require.Equal(u.t, failuresBefore[task], task.failures(), "appends have failed: %s", task)
-			}
-		}
-	}
-	countFailures()
 	leader := u.awaitHealthy()
 	for _, n := range append([]*node{leader}, shuffled(u.rng, u.others(leader))...) {
-		// This is the exception in docs/reference/compatibility.md. Each wiped node has changed the membership.
-		mayFailAppends := n.version == u.old && u.oldIsFirstRelease && u.seen[encounter{u.old.name, sendsState}] &&
-			n == u.awaitHealthy()
-		if mayFailAppends {
-			requireNoFailures()
-		}
 		u.restartGracefully(n, v)
 		u.awaitAppends()
-		if mayFailAppends {
-			u.awaitProgress()
-			countFailures()
-		}
 	}
 	u.awaitProgress()
-	requireNoFailures()
+	for _, task := range u.tasks {
+		if task.kind == appender {
+			require.Equal(u.t, failuresBefore[task], task.failures(), "appends have failed: %s", task)
+		}
+	}
 	u.note(v, rollsOut)
 }
 

@@ -40,10 +40,7 @@ func chooseReleases(t *testing.T, rng *rand.Rand) []release {
 	if *from != "" && *from != "all" {
 		return []release{{*from, *from}}
 	}
-	releases := readReleases(t)
-	if len(releases) == 0 {
-		return []release{{"HEAD", "HEAD"}}
-	}
+	releases := readReleases(t)[1:] // release 0.9 cannot run beside later ones: see first_release_test.go
 	if *from == "all" || len(releases) == 1 {
 		return releases
 	}

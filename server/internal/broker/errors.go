@@ -25,6 +25,7 @@ type errorMapping struct {
 // errcode.IO.
 var errorMappings = []errorMapping{
 	{core.ErrInsufficientISR, errcode.NotEnoughReplicas},
+	{core.ErrOldLevel, errcode.NotEnoughReplicas}, // this kind makes all clients retry
 	{core.ErrOverloaded, errcode.Overloaded},
 	{core.ErrDiskFull, errcode.DiskFull},
 	{core.ErrQuorumFailed, errcode.QuorumFailed},

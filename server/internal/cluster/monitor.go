@@ -53,6 +53,7 @@ func (c *Cluster) setObservation(st *core.Status, links map[core.NodeID]peerLink
 func (c *Cluster) monitor() {
 	var inSync map[core.PeerID]bool
 	var missing []core.NodeID
+	var oldLevel string // the last warning about the format level that was logged
 	for {
 		select {
 		case <-time.After(min(max(c.opts.Conf.ElectionTimeout/4, 10*time.Millisecond), maxMonitorInterval)):
@@ -72,6 +73,10 @@ func (c *Cluster) monitor() {
 				"node", c.opts.Self, "missing", c.formatNodes(st.Missing))
 		}
 		missing = st.Missing
+		if st.OldLevel != nil && st.OldLevel.Error() != oldLevel {
+			oldLevel = st.OldLevel.Error()
+			c.opts.Logger.Warn("the format level is too old", "node", c.opts.Self, "problem", oldLevel)
+		}
 	}
 }
 

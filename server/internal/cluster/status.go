@@ -157,7 +157,8 @@ func (c *Cluster) warnings(s *core.Status, links map[core.NodeID]peerLink, sync 
 	if reason := c.bootstrapHold.Load(); reason != nil && s.Role == core.RoleWaiting {
 		w = append(w, "this node does not start a new cluster, because "+*reason)
 	}
-	warn(s.Role == core.RoleWaiting && len(s.Missing) > 0,
+	warn(s.OldLevel != nil, "%v", s.OldLevel)
+	warn(s.Role == core.RoleWaiting && len(s.Missing) > 0 && s.OldLevel == nil,
 		"the cluster has not started yet: its first start needs all nodes of cluster.conf; start %s",
 		c.formatNodes(s.Missing))
 	warn(s.Role == core.RoleWaiting && len(s.Missing) == 0 && c.MayBootstrap(),

@@ -58,6 +58,7 @@ const (
 	timedOut
 	overloaded
 	bucketFailed
+	oldLevel
 	numReasons
 )
 
@@ -73,6 +74,7 @@ var reasons = [numReasons]struct{ label, remedy string }{
 	timedOut:     {"timeout", "check the disks of all nodes, and the network between them"},
 	overloaded:   {"overloaded", `look at the limits that "zue-client doctor" names`},
 	bucketFailed: {"bucket", "check the bucket of the direct topics, the credentials and the network"},
+	oldLevel:     {"format_level", "the level rises by itself as soon as all voters support it"},
 }
 
 // Options holds what a [Tracker] observes. All fields are required.
@@ -120,6 +122,9 @@ func (t *Tracker) reasonOf(f *errcode.Error) (r reason, ok bool) {
 	case errcode.NotLeader, errcode.QuorumFailed:
 		return noLeader, true
 	case errcode.NotEnoughReplicas:
+		if errors.Is(f, core.ErrOldLevel) {
+			return oldLevel, true
+		}
 		// A batch without an open transaction gets this kind too, only so that the client retries.
 		return notInSync, !errors.Is(f, catalog.ErrNoTransaction)
 	case errcode.Timeout:
@@ -186,7 +191,9 @@ func (t *Tracker) currentProblems() (found [numReasons]string) {
 		found[diskFull] = "the disks of too many nodes are full"
 	case errors.Is(st.Refusal, core.ErrInsufficientISR):
 		found[notInSync] = fmt.Sprintf("fewer than %s are in sync", units.Count(st.Quorum, "voter"))
-	case st.Refusal != nil && !errors.Is(st.Refusal, core.ErrNotLeader):
+	case errors.Is(st.Refusal, core.ErrOldLevel):
+		found[oldLevel] = st.Refusal.Error()
+	case st.Refusal != nil:
 		found[ioError] = st.Refusal.Error()
 	}
 	if found[diskFull] != "" && st.DiskFull {

@@ -113,7 +113,7 @@ func (a *app) raiseLevelCommand() *cobra.Command {
 		Long: `raise-level raises the format level of a cluster or a single server, which new features may require. The
 format level is comparable to Kafka's metadata.version. All nodes must be running and support the level; check this
 with "zue-client status". Afterwards, versions of Zue that do not support the level refuse to start.`,
-		Example: "  zue-client cluster raise-level 2",
+		Example: "  zue-client cluster raise-level 4",
 		Args:    cli.WantArgs("level"),
 		RunE: a.OnServer(func(cmd *cobra.Command, s cli.Server, args []string) error {
 			level, err := units.ParseBetween[uint64](args[0], 1, math.MaxUint8)
