@@ -169,3 +169,10 @@ func (r *Reader) PolicyAndLocalStart(partition uint32) (p Policy, first uint64, 
 	}
 	return *r.topics.policies.policy(partition), max(*r.topics.logStartOffset(partition), l.End()), true
 }
+
+// LocalLogStart returns the offset before which a partition's records are in tiered storage. It returns 0 if there are
+// none, or if the node cannot tell.
+func (r ObjectReader) LocalLogStart(partition uint32) uint64 {
+	objects, _ := r.Live(partition)
+	return objects.End()
+}

@@ -231,7 +231,8 @@ type Policy struct {
 // DefaultPolicy keeps all records forever.
 var DefaultPolicy = func() (p Policy) {
 	for s := range lastSetting + 1 {
-		if info := &settingInfos[s]; s.public() {
+		if s.public() {
+			info := &settingInfos[s]
 			p.set(s, cmp.Or(info.zueDefault, info.kafkaDefault))
 		}
 	}

@@ -133,7 +133,7 @@ func (w *world) checkAbsences() {
 		n.stalled.cleaner = false
 		n.lagging = false
 	}
-	w.awaitRepairs(repairTimeout, func() {})
+	w.awaitRepairs(func() {})
 	for _, n := range w.nodes {
 		n.checkTopics()
 	}
@@ -402,6 +402,6 @@ func (w *world) checkOldImage() {
 		follower.completeUpTo = 0
 		follower.allowAnyEntriesAtBoot()
 	}
-	w.awaitRepairs(repairTimeout, func() {})
+	w.awaitRepairs(func() {})
 	follower.checkTopics()
 }

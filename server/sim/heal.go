@@ -47,7 +47,7 @@ func (w *world) damageAll() {
 			n.shutDown()
 		}
 	}
-	w.awaitRepairs(repairTimeout, func() {
+	w.awaitRepairs(func() {
 		for _, n := range sources {
 			if n.core == nil {
 				continue
@@ -131,12 +131,12 @@ const repairTimeout = 90 * time.Second
 
 // awaitRepairs runs the simulation until all nodes are undamaged and have the same log. Every second, it calls check
 // and makes the nodes scan their logs for damage.
-func (w *world) awaitRepairs(timeout time.Duration, check func()) {
-	for deadline := w.now + timeout; !w.converged(); w.runUntil(w.now + time.Second) {
+func (w *world) awaitRepairs(check func()) {
+	for deadline := w.now + repairTimeout; !w.converged(); w.runUntil(w.now + time.Second) {
 		check()
 		if w.now > deadline {
 			w.traceNodes()
-			w.failRun("the cluster has not healed %v after damage on several nodes", timeout)
+			w.failRun("the cluster has not healed %v after damage on several nodes", repairTimeout)
 		}
 		for _, n := range w.running() {
 			n.scrubOnce()

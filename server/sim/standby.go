@@ -225,6 +225,6 @@ func (w *world) checkStarvedStandby() {
 	}
 	w.stats.AbandonedStandbys++
 	standby.cutUntil = 0
-	w.awaitRepairs(repairTimeout, standby.rehearsePromotion)
+	w.awaitRepairs(standby.rehearsePromotion)
 	standby.checkTopics()
 }

@@ -34,7 +34,7 @@ var (
 // isProduct reports whether a package belongs to what users run or import, as opposed to tests, tools and examples.
 func isProduct(pkg string) bool {
 	product := []string{"client/...", "internal/...", "net/...", "replication/...", "server/...", "storage/..."}
-	return matches(product, pkg) && !matches([]string{"server/sim/..."}, pkg)
+	return matches(product, pkg) && !matches([]string{"server/sim/...", "server/internal/servertest"}, pkg)
 }
 
 // measure returns the size of the product, and of each type.

@@ -10,6 +10,7 @@ import (
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/limit"
+	"github.com/zue-log/zue/replication/catalog"
 )
 
 // Inventory lists all topics and their disk usage on this node, for requests such as DescribeLogDirs that require a
@@ -43,7 +44,7 @@ func (v *Inventory) Topic(name string) (broker.Topic, bool) {
 // [limit.Meter.EnterScan].
 func (v *Inventory) Topics() iter.Seq[broker.Topic] {
 	return func(yield func(broker.Topic) bool) {
-		for t := range v.topics.broker.Catalog.All("") {
+		for t := range catalog.AllTopics(v.topics.broker.Catalog, "") {
 			if t.Name != wire.UsersTopic && !yield(broker.Topic(t)) {
 				return
 			}
@@ -63,7 +64,7 @@ func (v *Inventory) Size(t broker.Topic, index int) (bytes int64, err error) {
 	u, err := b.Catalog.Usage(number)
 	policy, _, _ := b.Catalog.Policy(number)
 	// Leave out the records that have moved to tiered storage.
-	u.Start = min(max(u.Start, b.Catalog.LocalLogStart(number)), u.End)
+	u.Start = min(max(u.Start, b.Catalog.Objects().LocalLogStart(number)), u.End)
 	switch {
 	case err != nil:
 		return 0, b.Error(err)

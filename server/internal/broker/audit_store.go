@@ -15,10 +15,16 @@ import (
 )
 
 // auditStore implements [audit.Store] with the broker's node.
-type auditStore struct{ *Broker }
+type auditStore struct{ broker *Broker }
 
 // TooLarge implements [audit.Store].
-func (b auditStore) TooLarge() bool { return b.AuditTooLarge() }
+func (s auditStore) TooLarge() bool { return s.broker.AuditTooLarge() }
+
+// DiskFull implements [audit.Store].
+func (s auditStore) DiskFull() bool { return s.broker.DiskFull() }
+
+// Error implements [audit.Store].
+func (s auditStore) Error(err error) error { return s.broker.Error(err) }
 
 // AuditTooLarge reports whether the audit records of changes take more than a tenth of the disk.
 func (b *Broker) AuditTooLarge() bool {
@@ -42,7 +48,8 @@ func appendForwardedAudit(c *Caller, records audit.Batch) (api.None, error) {
 }
 
 // Append commits audit records, if this node is the leader.
-func (b auditStore) Append(ctx context.Context, records audit.Batch) error {
+func (s auditStore) Append(ctx context.Context, records audit.Batch) error {
+	b := s.broker
 	// Anyone can cause these records, so they must never be what fills the disk.
 	if records.Topic == wire.AccessAuditTopic && (b.DiskTight() || b.DiskFull()) {
 		return b.Error(core.ErrDiskFull)
@@ -68,10 +75,11 @@ func (b auditStore) Append(ctx context.Context, records audit.Batch) error {
 func (b *Broker) DiskFull() bool { return errors.Is(b.Node.RefusalOfRecords(), core.ErrDiskFull) }
 
 // Send commits audit records from any node.
-func (b auditStore) Send(ctx context.Context, records audit.Batch) error {
+func (s auditStore) Send(ctx context.Context, records audit.Batch) error {
+	b := s.broker
 	err := b.Cluster.CheckLeader()
 	if err == nil {
-		return b.Append(ctx, records)
+		return s.Append(ctx, records)
 	}
 	if errcode.Of(err).Leader == "" {
 		return err

@@ -141,13 +141,13 @@ func (f *Fetch) readOrRedirect(r *Redirector) {
 	if leavesLeader && f.hasQuota() {
 		replicas = replicas[:1]
 	}
-	if leavesLeader && f.canAllLeave(replicas) {
+	if leavesLeader && f.canAllLeave(r, replicas) {
 		f.full = true // the response needs only offsets and errors
 	}
 	f.readInRounds()
 	switch {
 	case leavesLeader:
-		f.sendToRack(replicas)
+		f.sendToRack(r, replicas)
 	case !r.Movable || !leaderIsEligible:
 	case leader == b.Self:
 		f.spreadReplay(r, replicas)
@@ -157,10 +157,10 @@ func (f *Fetch) readOrRedirect(r *Redirector) {
 }
 
 // canAllLeave reports whether each partition of the request can be read from one of the followers instead of here.
-func (f *Fetch) canAllLeave(followers []cluster.ReadReplica) bool {
+func (f *Fetch) canAllLeave(r *Redirector, followers []cluster.ReadReplica) bool {
 	return !slices.ContainsFunc(f.Partitions, func(p FetchPartition) bool {
 		number, exists := f.caller.broker.LookUpNumber(&p.Ref)
-		_, found := f.replicaFor(number, followers)
+		_, found := r.replicaFor(&f.caller, number, followers)
 		return exists && (!found || f.caller.IsDirect(number))
 	})
 }
@@ -170,13 +170,13 @@ func (f *Fetch) canAllLeave(followers []cluster.ReadReplica) bool {
 func (f *Fetch) hasQuota() bool { return f.caller.Rates().Limit(api.ConsumerByteRate) != 0 }
 
 // sendToRack divides the partitions among the followers in the consumer's rack.
-func (f *Fetch) sendToRack(followers []cluster.ReadReplica) {
+func (f *Fetch) sendToRack(r *Redirector, followers []cluster.ReadReplica) {
 	for i := range f.Response {
 		p := &f.Response[i]
 		if p.Err != nil || p.Diverged || f.caller.IsDirect(p.Ref.number) {
 			continue
 		}
-		if node, found := f.replicaFor(p.Ref.number, followers); found {
+		if node, found := r.replicaFor(&f.caller, p.Ref.number, followers); found {
 			f.redirect(p, node)
 		}
 	}
@@ -203,7 +203,7 @@ func (f *Fetch) spreadReplay(r *Redirector, replicas []cluster.ReadReplica) {
 		if !p.tracksLeader() || !r.mayMove(p.Ref.number) || f.backlog(p) < minMovedBytes {
 			continue
 		}
-		if node, found := f.replicaFor(p.Ref.number, replicas); found && node != b.Self {
+		if node, found := r.replicaFor(&f.caller, p.Ref.number, replicas); found && node != b.Self {
 			f.redirect(p, node)
 			f.spreadsReplay = true
 		}

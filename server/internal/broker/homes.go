@@ -63,7 +63,7 @@ func (f *Fetch) sendDirectToRack(r *Redirector) {
 		p := &f.Response[i]
 		home, found := homes.Of(p.Ref.number)
 		canMove := p.Err == nil && !p.Diverged && c.IsDirect(p.Ref.number)
-		if found && home.Rack == r.Rack && canMove && f.isListed(p.Ref.number)(home.Node) {
+		if found && home.Rack == r.Rack && canMove && r.isListed(c, p.Ref.number)(home.Node) {
 			f.redirect(p, core.NodeID(home.Node))
 		}
 	}

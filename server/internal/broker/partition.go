@@ -341,7 +341,7 @@ func (n *topicNames) lookup(topics *catalog.Reader, number uint32) (name string,
 		return name, true
 	}
 	names := map[uint32]string{}
-	for t := range topics.All("") {
+	for t := range catalog.AllTopics(topics, "") {
 		for _, p := range t.Partitions {
 			names[p] = t.Name
 		}

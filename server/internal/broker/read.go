@@ -145,7 +145,7 @@ func FirstTimestampFrom(t time.Time) int64 {
 
 // BatchTime returns the greatest timestamp of the committed batch that begins at an offset, or NoTime.
 func (b *Broker) BatchTime(partition uint32, offset uint64) int64 {
-	if offset < b.Catalog.LocalLogStart(partition) { // a download for each producer would take too long
+	if offset < b.Catalog.Objects().LocalLogStart(partition) { // a download for each producer would take too long
 		return NoTime
 	}
 	// After an error there are no batches, so the result is NoTime. The zero Limit reads a single batch.

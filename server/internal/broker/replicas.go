@@ -40,8 +40,7 @@ func (h Homes) Replicas(partition uint32, leader uint16, factor int) (chosen Hom
 
 // isListed returns a function that reports whether a consumer that takes this node for a partition's leader also knows
 // another node as its replica. Java's consumer reads from no other nodes, and would get no records at all.
-func (f *Fetch) isListed(partition uint32) func(node uint16) bool {
-	c := &f.caller
+func (r *Redirector) isListed(c *Caller, partition uint32) func(node uint16) bool {
 	policy, _ := c.broker.Policy(partition)
 	factor := int(policy.ReplicationFactor)
 	if factor == 0 {
@@ -49,7 +48,7 @@ func (f *Fetch) isListed(partition uint32) func(node uint16) bool {
 	}
 	// The consumer's metadata may come from a node that takes other voters for unfit. It still lists the remaining ones
 	// of this choice, for which all count as fit.
-	voters := slices.Clone(f.options.Redirector.Voters.Homes())
+	voters := slices.Clone(r.Voters.Homes())
 	for i := range voters {
 		voters[i].Fit = true
 	}
@@ -62,8 +61,8 @@ func (f *Fetch) isListed(partition uint32) func(node uint16) bool {
 // replicaFor returns the one of the candidates that serves a partition, or false if the partition lists none of them.
 // The partitions of a topic usually have consecutive numbers, so they are divided evenly. All consumers of a partition
 // get the same replica, and so share its cache.
-func (f *Fetch) replicaFor(partition uint32, candidates []cluster.ReadReplica) (core.NodeID, bool) {
-	isListed := f.isListed(partition)
+func (r *Redirector) replicaFor(c *Caller, partition uint32, candidates []cluster.ReadReplica) (core.NodeID, bool) {
+	isListed := r.isListed(c, partition)
 	listed := slices.DeleteFunc(slices.Clone(candidates), func(n cluster.ReadReplica) bool { return !isListed(uint16(n.Node)) })
 	if len(listed) == 0 {
 		return 0, false

@@ -122,7 +122,7 @@ func (c *Caller) CheckCatalog() error {
 // visit many topics, the request must hold a slot from [limit.Meter.EnterScan].
 func (c *Caller) Topics(after string) iter.Seq[Topic] {
 	return func(yield func(Topic) bool) {
-		for t := range c.broker.Catalog.All(after) {
+		for t := range catalog.AllTopics(c.broker.Catalog, after) {
 			if c.Allows(api.PermissionDescribe, t.Name) && !yield(Topic(t)) {
 				return
 			}

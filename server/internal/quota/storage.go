@@ -282,7 +282,7 @@ func (s *Storage) bytesOnDisk(number uint32, last measurement, exact bool) measu
 		return m
 	}
 	m.at = time.Now()
-	u.Start = min(max(u.Start, s.opts.Catalog.LocalLogStart(number)), u.End)
+	u.Start = min(max(u.Start, s.opts.Catalog.Objects().LocalLogStart(number)), u.End)
 	if bytes, batches, err := s.Measure(number, u); err == nil {
 		m.readable, m.batches = bytes, batches
 	}
@@ -314,7 +314,7 @@ func (s *Storage) PartitionsWithPrefix(prefix string) (numbers []uint32) {
 	if t, exists := s.opts.Catalog.Lookup(prefix); exists && !wire.ReservedTopic(prefix) {
 		numbers = slices.Clone(t.Partitions)
 	}
-	for t := range s.opts.Catalog.All(prefix) {
+	for t := range catalog.AllTopics(s.opts.Catalog, prefix) {
 		if !strings.HasPrefix(t.Name, prefix) {
 			break
 		}
