@@ -21,6 +21,7 @@ import (
 	"github.com/zue-log/zue/server/internal/cluster"
 	"github.com/zue-log/zue/server/internal/web"
 	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/repository"
 	"github.com/zue-log/zue/storage/vfs"
 )
 
@@ -179,14 +180,15 @@ func (m *Member) checkDir() error {
 			"join them with an empty directory. "+
 			"Otherwise run \"zue-server salvage %[1]s\"", o.Dir, core.ErrStateLost)
 	}
+	isNew := err == nil && !contents.hasEntries && contents.identity.Peer == 0
+	if isNew && repository.IsIn(o.Dir) {
+		return fmt.Errorf(`%s holds backups, and is no data directory: run "zue-server restore %[1]s <data_dir>"`, o.Dir)
+	}
 	nodeIDIsConfigured := len(o.Conf.Nodes) > 0 || o.Join
 	if nodeIDIsConfigured {
 		err = cmp.Or(err, checkMember(o.Dir, o.Self, contents))
 	} else {
-		if errors.Is(err, core.ErrState) {
-			return fmt.Errorf("%w: %w", ErrDataDir, err)
-		}
-		if errors.Is(err, catalog.ErrNewerFormat) {
+		if errors.Is(err, core.ErrState) || errors.Is(err, catalog.ErrNewerFormat) {
 			return err
 		}
 		err = nil // storage.Open describes other errors better

@@ -53,6 +53,18 @@ func TestSingleServerWithDamagedState(t *testing.T) {
 	require.DirExists(t, dir)
 }
 
+// The server would serve an empty log, and further backups would be refused.
+func TestServerRefusesADirectoryOfBackups(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	require.NoError(t, os.Mkdir(filepath.Join(dir, "base"), 0o777))
+	_, err := server.StartMember(server.MemberOptions{Dir: dir, Listener: harness.Listen(t).(*net.TCPListener)})
+	require.ErrorContains(t, err, "zue-server restore "+dir)
+	files, err := os.ReadDir(dir)
+	require.NoError(t, err)
+	require.Len(t, files, 1)
+}
+
 func TestShutdownEndsIdleAndHalfSentConnections(t *testing.T) {
 	t.Parallel()
 	addr, s, _ := servertest.Start(t, storage.Options{})
