@@ -18,6 +18,7 @@ import (
 	"github.com/zue-log/zue/net/transport"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication"
+	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/replication/rebuild"
 	"github.com/zue-log/zue/replication/scheduler"
@@ -68,15 +69,19 @@ type instance struct {
 	conns    *conn.Server
 	backups  backupLister
 
-	settingUp    atomic.Bool            // the users and topics of MemberOptions.Setup are still being created
-	setupWarning atomic.Pointer[string] // why the setup has failed; nil: it has not
+	setup struct {
+		running atomic.Bool            // the users and topics of MemberOptions.Setup are still being created
+		warning atomic.Pointer[string] // why the setup has failed; nil: it has not
+	}
 
 	promoting        chan promotion         // gets the request to promote this standby
 	promotionWarning atomic.Pointer[string] // why the last promotion has failed; nil: none has
 
 	background sync.WaitGroup // the background tasks that serve starts
-	peers      sync.WaitGroup // connections of other nodes
-	peerCount  atomic.Int32
+	peers      struct {       // connections of other nodes
+		open  sync.WaitGroup
+		count atomic.Int32
+	}
 }
 
 // open starts an instance: it opens the log, connects to the other nodes, starts the node, and accepts clients.
@@ -99,10 +104,17 @@ func (m *Member) startInstance(log *storage.Log) (*instance, error) {
 	m.saveBucketLocation()
 	m.saveProtections()
 	in := &instance{member: m, log: log, hasUsers: make(chan struct{}), promoting: make(chan promotion, 1)}
-	if err := in.startNode(); err != nil {
+	identity, err := core.ReadIdentity(log.State().Data)
+	if err != nil {
+		return nil, errors.Join(err, log.Close())
+	}
+	if err := in.startNode(identity); err != nil {
 		return nil, errors.Join(err, log.Close())
 	}
 	in.serve()
+	if identity.Member && identity.Level < catalog.MinLevel {
+		in.background.Go(in.reportMinLevel)
+	}
 	m.logger.Info("listening", "address", m.Addr().String(), "node", m.opts.Self)
 	if l := m.opts.External; l != nil {
 		m.logger.Info("external listener opened", "on", l.Addr().String(), "advertised", m.opts.ExternalAdvertise)
@@ -141,12 +153,8 @@ func (m *Member) openLog() (*storage.Log, error) {
 
 // startNode sets up the connections to the other nodes, and starts replication. On a single server, it waits until the
 // node has become the leader, and has looked at its bucket.
-func (in *instance) startNode() error {
+func (in *instance) startNode(identity core.Identity) (err error) {
 	m, o := in.member, &in.member.opts
-	identity, err := core.ReadIdentity(in.log.State().Data)
-	if err != nil {
-		return err
-	}
 	in.cluster, err = cluster.New(cluster.Options{
 		Self: o.Self, Conf: &o.Conf, Dir: o.Dir, Identity: identity, Join: o.Join, Keys: m.keys,
 		Announcement:  transport.Announcement{Address: o.Advertise, External: o.ExternalAdvertise, Rack: o.Rack},
@@ -319,7 +327,7 @@ func (in *instance) serve() {
 	if o.Setup.Admin != "" {
 		in.users.RequireAuth()
 	}
-	in.settingUp.Store(!o.Setup.empty())
+	in.setup.running.Store(!o.Setup.empty())
 	schemas := registry.NewStore(in.node)
 	brokerOptions := broker.Options{
 		Scheduler:     scheduler.Goroutines{},
@@ -382,7 +390,7 @@ func (in *instance) startServices(schemas *registry.Store) {
 	})
 	in.admin = admin.New(in.broker, admin.Options{
 		Dir: o.Dir, Node: in.node, Cluster: in.cluster, Keys: in.member.keys, Schemas: schemas, Direct: in.direct,
-		Describe: in.describe, SettingUp: in.settingUp.Load,
+		Describe: in.describe, SettingUp: in.setup.running.Load,
 		ScrubInterval: o.Server.ScrubInterval, ScrubRate: o.Server.ScrubRate,
 	})
 	broker.Handle(in.broker, api.ListClients, in.listClients)
@@ -474,7 +482,7 @@ func (in *instance) describe(st *api.Status) {
 	st.CutFiles = cutFiles(in.log)
 	st.Erasure.OldDirectories = oldDirectories(in.member.opts.Dir)
 	st.Warnings = append(st.Warnings, in.member.warnings()...)
-	if warning := in.setupWarning.Load(); warning != nil {
+	if warning := in.setup.warning.Load(); warning != nil {
 		st.Warnings = append(st.Warnings, *warning)
 	}
 	if n := in.groups.FailingDeadLetters(); n > 0 { // all users see warnings, so this one names no group
@@ -545,6 +553,26 @@ func (in *instance) runHousekeeping() {
 	}
 }
 
+// reportMinLevel waits until a cluster with old data has raised its format level by itself. That ends the way back to
+// the old version, so each node logs it, and the leader records it like the change of an administrator.
+func (in *instance) reportMinLevel() {
+	const event, poll = "format level raised", 100 * time.Millisecond
+	for in.node.Catalog().Level() < catalog.MinLevel {
+		if limit.Sleep(in.broker.Limits.Stopping, poll) != nil {
+			return
+		}
+	}
+	system := in.broker.System()
+	defer system.Meter.Close()
+	if !system.Leads() {
+		in.member.logger.Info(event, "format_level", catalog.MinLevel)
+		return
+	}
+	_, _ = in.users.Table(in.broker.Limits.Stopping, auth.CatchUpWait) // the users decide whether there is an audit log
+	record := system.AuditLater(event, "format_level", catalog.MinLevel)
+	record(in.broker, nil)
+}
+
 // stop shuts the instance down and closes its log. Until ctx ends, it waits for clients to receive their pending
 // responses.
 func (in *instance) stop(ctx context.Context) error {
@@ -567,6 +595,6 @@ func (in *instance) stop(ctx context.Context) error {
 	in.node.FlushBackup(ctx)
 	in.node.Stop()
 	in.cluster.Close()
-	in.peers.Wait()
+	in.peers.open.Wait()
 	return in.log.Close()
 }

@@ -39,13 +39,13 @@ func (in *instance) peerProtocol() conn.Protocol {
 // servePeer serves an incoming connection from another node. It reads the first frame (the peer hello), checks the
 // node's TLS certificate, and hands the connection to the cluster layer. It returns when the connection is closed.
 func (in *instance) servePeer(c *conn.Conn) {
-	in.peers.Add(1) // before Detach, after which Shutdown no longer waits
-	defer in.peers.Done()
+	in.peers.open.Add(1) // before Detach, after which Shutdown no longer waits
+	defer in.peers.open.Done()
 	stream, input := c.Detach() // the connection no longer counts as a client
 	defer c.ForgetUnauthenticated()
 	defer stream.Close()
-	peerCount := in.peerCount.Add(1)
-	defer in.peerCount.Add(-1)
+	peerCount := in.peers.count.Add(1)
+	defer in.peers.count.Add(-1)
 	if peerCount > maxPeers && !c.Unauthenticated() { // unauthenticated connections have their own limit
 		return
 	}

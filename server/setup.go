@@ -97,7 +97,7 @@ var transientErrors = []errcode.Kind{
 // setUp creates the user and the topics of MemberOptions.Setup, and retries after transient errors. Any other error
 // only leaves a warning in the status, so that the node still serves the topics that exist.
 func (in *instance) setUp() {
-	defer in.settingUp.Store(false)
+	defer in.setup.running.Store(false)
 	for _, step := range []func(*broker.Caller) error{in.createAdmin, in.createTopics} {
 		err := in.trySetup(step)
 		for err != nil && slices.Contains(transientErrors, errcode.Of(err).Kind) {
@@ -109,7 +109,7 @@ func (in *instance) setUp() {
 		if err != nil {
 			warning := fmt.Sprintf("the setup has failed: %v; correct this, and restart the node", err)
 			in.member.logger.Error(warning)
-			in.setupWarning.Store(&warning)
+			in.setup.warning.Store(&warning)
 		}
 	}
 }

@@ -3,6 +3,8 @@ package core
 import (
 	"fmt"
 	"math/rand/v2"
+
+	"github.com/zue-log/zue/replication/catalog"
 )
 
 // Identity describes the node that a log belongs to. It can be read before the log is opened, or if the log cannot be
@@ -18,6 +20,8 @@ type Identity struct {
 	Alone bool
 	// Nodes are the nodes of the cluster with their addresses, as in [Core.Nodes].
 	Nodes []Node
+	// Level is the highest format level that the log may contain.
+	Level catalog.Level
 
 	list nodeList
 }
@@ -30,7 +34,7 @@ func ReadIdentity(state []byte) (Identity, error) {
 		return Identity{}, err
 	}
 	return Identity{
-		Peer: st.self, Cluster: st.cluster, Member: st.inCluster(),
+		Peer: st.self, Cluster: st.cluster, Member: st.inCluster(), Level: st.level,
 		Alone: st.phase == phaseActive && st.isOnlyVoter(), Nodes: st.nodeList.nodes, list: st.nodeList,
 	}, nil
 }

@@ -88,8 +88,8 @@ func (c *Core) mayReachMinLevelSoon() bool { return c.ticks-c.electedTick < c.sl
 // oldLevelWarning returns the value of [Status.OldLevel] for a node with the given role.
 func (c *Core) oldLevelWarning(role Role) error {
 	if role == RoleFollower && c.leader != 0 && c.state.level < c.cfg.minLevel() {
-		return fmt.Errorf("%w, but node %d leads the cluster at level %d: upgrade all voters, which raises the level, "+
-			"or return to the old version on all nodes", ErrOldLevel, c.leader.Node(), c.state.level)
+		return fmt.Errorf("%w, but node %d leads the cluster at level %d: start and upgrade all voters, which raises "+
+			"the level, or return to the old version on all nodes", ErrOldLevel, c.leader.Node(), c.state.level)
 	}
 	if c.state.inCluster() {
 		return nil

@@ -3,6 +3,7 @@
 package upgrade
 
 import (
+	"errors"
 	"fmt"
 	"strings"
 	"testing"
@@ -114,6 +115,14 @@ func TestMixedClusterWithFirstRelease(t *testing.T) {
 	c.awaitLevel(minLevel)
 	c.appendValue(current, "new")
 	c.requireValues(current, "old", "back", "new")
+	for _, n := range upgraded {
+		harness.Eventually(t, "the log line about the level", func() error {
+			if !strings.Contains(n.Log.String(), "format level raised") {
+				return errors.New("it is missing")
+			}
+			return nil
+		})
+	}
 }
 
 // The operator has not raised the level before a rolling upgrade from a release that supports minLevel. The level then
