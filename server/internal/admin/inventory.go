@@ -7,10 +7,10 @@ import (
 
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/limit"
-	"github.com/zue-log/zue/replication/catalog"
 )
 
 // Inventory lists all topics and their disk usage on this node, for requests such as DescribeLogDirs that require a

@@ -26,28 +26,27 @@ const (
 	listedMemory = 300
 )
 
-// Admission validates the batches of one append.
+// Admission validates the batches of one append. It holds neither the [Append] nor the [PartitionSet], which would then
+// be allocated on the heap.
 type Admission struct {
-	caller  *Caller
-	request *Append
-	kind    AppendKind
+	caller *Caller
+	kind   AppendKind
 	// listed is the number of invalid records that the errors of the earlier batches list.
 	listed int
 }
 
 // NewAdmission returns the admission for batches that are validated here, but appended elsewhere. If transactional is
 // set, they may belong to a transaction.
-func (b *Broker) NewAdmission(c *Caller, a *Append, transactional bool) Admission {
-	admission := Admission{caller: c, request: a, kind: a.Kind}
+func (b *Broker) NewAdmission(c *Caller, kind AppendKind, transactional bool) Admission {
 	if transactional {
-		admission.kind = a.Kind.transactional()
+		kind = kind.transactional()
 	}
-	return admission
+	return Admission{caller: c, kind: kind}
 }
 
 // admit validates one batch of a produce request, and sets b.Err if the batch is invalid. In an atomic request, an
 // invalid batch also fails the whole request. Otherwise, the other batches continue.
-func (ad *Admission) admit(b *Batch, earlier PartitionSet) {
+func (ad *Admission) admit(a *Append, b *Batch, earlier PartitionSet) {
 	if b.Err == nil {
 		b.Err = ad.Check(b)
 	}
@@ -58,15 +57,14 @@ func (ad *Admission) admit(b *Batch, earlier PartitionSet) {
 		b.Err = earlier.Add(b)
 	}
 	if b.Err == nil {
-		b.Err = ad.caller.broker.holdBatchStorage(ad.request, b)
+		b.Err = ad.caller.broker.holdBatchStorage(a, b)
 	}
 	if b.Err != nil {
-		ad.Refuse(b)
+		ad.Refuse(a, b)
 	}
 }
 
-// PartitionSet holds the partitions for which a request has valid batches. It is no part of [Admission], because it
-// would then be allocated on the heap.
+// PartitionSet holds the partitions for which a request has valid batches.
 type PartitionSet map[uint32]bool
 
 // Add adds the partition of a valid batch, or returns an error if the request has another batch for it.
@@ -80,8 +78,8 @@ func (s PartitionSet) Add(b *Batch) error {
 
 // Refuse reports a batch that has failed validation with b.Err. It fails the whole produce request if the request
 // is atomic, and otherwise drops only this batch.
-func (ad *Admission) Refuse(b *Batch) {
-	c, a := ad.caller, ad.request
+func (ad *Admission) Refuse(a *Append, b *Batch) {
+	c := ad.caller
 	c.broker.noteRefusal(c.Meter.Owner(), &b.To, b.Err)
 	if !ad.kind.independent() {
 		a.Err = b.Err

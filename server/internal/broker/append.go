@@ -133,12 +133,12 @@ func (b *Broker) AppendTransactional(c *Caller, a *Append) {
 // submitAll validates the batches of a produce request, and passes the valid ones to the replication layer, in one or
 // more log entries.
 func (c *Caller) submitAll(a *Append, kind AppendKind) {
-	admission, earlier := Admission{caller: c, request: a, kind: kind}, PartitionSet{}
+	admission, earlier := Admission{caller: c, kind: kind}, PartitionSet{}
 	// The next entry begins with a.Batches[from], and has size bytes so far.
 	from, size := 0, 0
 	for i := range a.Batches {
 		b := &a.Batches[i]
-		admission.admit(b, earlier)
+		admission.admit(a, b, earlier)
 		// Release the memory that validation has reserved for decompressing the batch.
 		c.Meter.FreeBatch()
 		if a.Err != nil {

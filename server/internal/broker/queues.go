@@ -146,8 +146,8 @@ func (c *Caller) Await(ctx context.Context, timeout time.Duration, positions []c
 func (c *Caller) CheckBatch(b *Batch) error {
 	defer c.Meter.FreeBatch()
 	var a Append
-	admission := Admission{caller: c, request: &a}
-	admission.admit(b, nil)
+	admission := Admission{caller: c}
+	admission.admit(&a, b, nil)
 	c.holds = append(c.holds, a.holds...)
 	return cmp.Or(a.Err, b.overQuota, c.broker.Error(c.broker.Node.RefusalOfRecords()))
 }

@@ -211,7 +211,7 @@ func (w *Writer) check(c *broker.Caller, r *request) (batches []bundler.Batch) {
 	if r.sender.Transactional {
 		err = cmp.Or(err, c.CheckTransactionalID(api.PermissionWrite, r.sender.ID))
 	}
-	admission := w.service.broker.NewAdmission(c, r.Append, r.sender.Transactional)
+	admission := w.service.broker.NewAdmission(c, r.Kind, r.sender.Transactional)
 	earlier := broker.PartitionSet{}
 	for i := range r.Batches {
 		b := &r.Batches[i]
@@ -230,7 +230,7 @@ func (w *Writer) check(c *broker.Caller, r *request) (batches []bundler.Batch) {
 			b.Err = earlier.Add(b)
 		}
 		if b.Err != nil {
-			admission.Refuse(b)
+			admission.Refuse(r.Append, b)
 			continue
 		}
 		h, _ := batch.ParseHeader(b.Body) // it was validated
