@@ -182,7 +182,8 @@ func (m *Member) checkDir() error {
 	}
 	isNew := err == nil && !contents.hasEntries && contents.identity.Peer == 0
 	if isNew && repository.IsIn(o.Dir) {
-		return fmt.Errorf(`%s holds backups, and is no data directory: run "zue-server restore %[1]s <data_dir>"`, o.Dir)
+		return fmt.Errorf(`%s holds backups, and is no data directory: run "zue-server restore %[1]s <data_dir>"`,
+			o.Dir)
 	}
 	nodeIDIsConfigured := len(o.Conf.Nodes) > 0 || o.Join
 	if nodeIDIsConfigured {

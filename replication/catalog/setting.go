@@ -195,7 +195,8 @@ func (info *settingInfo) parse(value string) (normal string, ok bool) {
 		normal = strings.ToLower(value)
 		return normal, normal == "true" || normal == "false"
 	case Word:
-		return value, slices.Contains(info.values.words, value) || info.values.words == nil && anyWord.MatchString(value)
+		words := info.values.words
+		return value, slices.Contains(words, value) || words == nil && anyWord.MatchString(value)
 	case Ratio:
 		return parseRatio(value)
 	case List:

@@ -404,8 +404,8 @@ func (tp *Topics) appendChanges(by broker.Requester, changes []catalog.Change) (
 func (tp *Topics) checkFreeSpace() error {
 	st, err := tp.broker.Cluster.Status()
 	if err == nil && st.DiskFull {
-		return tp.broker.Error(fmt.Errorf("only an administrator may change topics now, and none may add partitions: %w",
-			core.ErrDiskFull))
+		return tp.broker.Error(fmt.Errorf(
+			"only an administrator may change topics now, and none may add partitions: %w", core.ErrDiskFull))
 	}
 	return err
 }

@@ -50,7 +50,8 @@ func (tp *Topics) Trim(c *broker.Caller, trims ...*Trim) {
 		switch bounds, _ := tp.broker.Catalog.Usage(t.number); {
 		case !c.Auditing(), t.Before <= bounds.Start: // a log start offset never falls, so this trim deletes nothing
 			unrecorded = append(unrecorded, t)
-		case strings.HasSuffix(t.Partition.Topic(), "-repartition"): // each thread of Kafka Streams trims twice a minute
+		case strings.HasSuffix(t.Partition.Topic(), "-repartition"):
+			// Each thread of Kafka Streams trims twice a minute.
 			c.CountChange("partition trimmed", "topic="+t.Partition.Topic())
 			unrecorded = append(unrecorded, t)
 		default:

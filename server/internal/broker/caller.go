@@ -183,7 +183,8 @@ func (c *Caller) AwaitLeader(do func() error) error {
 		if !errors.Is(err, errcode.NotLeader) {
 			return err
 		}
-		if clock.Now().Sub(began) >= outage.LeaderlessAfter || clock.Sleep(c.broker.Limits.Stopping, LeaderPoll) != nil {
+		timedOut := clock.Now().Sub(began) >= outage.LeaderlessAfter
+		if timedOut || clock.Sleep(c.broker.Limits.Stopping, LeaderPoll) != nil {
 			return errcode.New(errcode.NotLeader, "this node cannot reach a leader: retry, or try another node")
 		}
 		c.Meter.Keep(memoryBefore) // release the memory that the failed attempt has reserved

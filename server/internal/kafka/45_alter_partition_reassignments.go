@@ -66,7 +66,8 @@ func alterReassignments(
 			!wire.ReservedTopic(t.Topic)
 		if canChange && newFactor != 0 && newFactor != oldFactor {
 			changed[t.Topic] = len(changes)
-			changes = append(changes, admin.Change{Op: api.AlterTopic, Name: t.Topic, ReplicationFactor: uint16(newFactor)})
+			changes = append(changes,
+				admin.Change{Op: api.AlterTopic, Name: t.Topic, ReplicationFactor: uint16(newFactor)})
 		}
 	}
 	const dryRun = false

@@ -410,8 +410,7 @@ func (r *readRequest) streamEvents(visit broker.Visit) {
 		}
 		var err error
 		advanced, err = r.forward(pollTime, visit)
-		// With a statically configured leader, reads on a follower do not fail when the leader is unreachable, so check
-		// the connection explicitly.
+		// A follower that cannot reach a leader would wait for new records without an error.
 		if err == nil && !advanced {
 			err = r.caller.CheckConnected()
 		}
