@@ -16,6 +16,7 @@ import (
 	"github.com/zue-log/zue/internal/recordtext"
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/server/internal/admin"
+	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/coordinator"
 	"github.com/zue-log/zue/server/internal/limit"
 	"github.com/zue-log/zue/server/internal/quota"
