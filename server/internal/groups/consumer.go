@@ -347,6 +347,23 @@ func (c *consumer) splitAssigned(r *ConsumerRequest) (kept, surplus []heldPartit
 	return kept, surplus
 }
 
+// missedConfirmation reports whether the member must be removed, because it has to give up a partition that it has not
+// listed as owned by confirmBy. Heartbeat r may have been delayed, so the client may be reading that partition by now.
+// If it stayed a member, it could commit offsets over those of the next owner. A deleted topic has no next owner.
+func (c *consumer) missedConfirmation(r *ConsumerRequest) bool {
+	m := c.group.machine
+	if c.isClassic() || r.Epoch == JoinEpoch || m.now.Before(c.confirmBy) {
+		return false
+	}
+	return slices.ContainsFunc(c.assigned, func(h heldPartition) bool {
+		if !h.unconfirmed || r.confirms(h) || contains(c.target, h.Partition) {
+			return false
+		}
+		_, exists := m.config.Catalog.Name(h.Topic)
+		return exists
+	})
+}
+
 // reconcile moves a group member towards its target assignment after its heartbeat r, as Kafka's
 // CurrentAssignmentBuilder does (KIP-848). The member gets new partitions and a new epoch only after it has stopped
 // reading all revoked partitions.

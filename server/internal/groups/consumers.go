@@ -162,6 +162,12 @@ func (m *Machine) Reconcile(
 			}
 			return
 		}
+		if c.missedConfirmation(r) {
+			g.removeConsumer(c)
+			err = errcode.New(errcode.UnknownMember, "member %s has not taken its new partitions within its rebalance "+
+				"timeout: it must give up its partitions, and join again", c.id)
+			return
+		}
 		c.noteHeartbeat(r)
 		c.reconcile(r)
 		response = c.response(r)

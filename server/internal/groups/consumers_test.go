@@ -85,7 +85,9 @@ func (s topicsFor) Lookup(name string) (assignor.Topic, bool) {
 }
 
 func (s topicsFor) Name(id [16]byte) (string, bool) {
-	return strings.TrimRight(string(id[:]), "\x00"), true
+	name := strings.TrimRight(string(id[:]), "\x00")
+	partitions, isKnown := s.topics[name] // the id has only the end of a long name
+	return name, !isKnown || partitions > 0
 }
 
 func (s topicsFor) Match(prefix string) ([]string, error) {
@@ -158,7 +160,7 @@ func (c *reader) beat() string {
 	}
 	var text []string
 	for id, indexes := range assignor.ByTopic(a.Assignment) {
-		name, _ := topicsFor{}.Name(id)
+		name, _ := topicsFor{scene: c.scene}.Name(id)
 		text = append(text, fmt.Sprint(name, indexes))
 	}
 	return strings.Join(text, " ")
@@ -238,11 +240,30 @@ func TestOfferedPartitionStays(t *testing.T) {
 		require.Equal(t, []string{"t[0 1]", ""}, []string{a.beat(), b.beat()})
 		a.Owned = []assignor.Partition{}
 		require.Equal(t, []string{"t[0 1]", ""}, []string{a.beat(), b.beat()})
-		if a.slow = !takes; a.slow {
-			s.wait(*a.Rebalance)
+		if takes {
+			a.slow = false
+			require.Equal(t, []string{"t[0]", "t[1]"}, settle(a, b))
+			continue
 		}
-		require.Equal(t, []string{"t[0]", "t[1]"}, settle(a, b))
+		// This heartbeat may have been delayed, and a may read both partitions by now: see seed 124000169.
+		s.wait(*a.Rebalance)
+		_, err := a.send()
+		require.ErrorIs(t, err, errcode.UnknownMember)
+		require.Equal(t, []string{"t[0 1]"}, settle(b))
 	}
+}
+
+// A client cannot take a partition whose topic it does not find, and must not lose its other partitions for that.
+func TestOfferedPartitionOfDeletedTopic(t *testing.T) {
+	s := newScene(t, 1<<20, 1)
+	a := s.reader("a", func(r *ConsumerRequest) { r.Topics = []string{"t", "u"} })
+	settle(a)
+	s.setTopic("u", 1)
+	a.slow = true
+	require.Equal(t, "t[0] u[0]", a.beat())
+	s.setTopic("u", 0)
+	s.wait(*a.Rebalance)
+	require.Equal(t, []string{"t[0]"}, settle(a))
 }
 
 func TestLostResponses(t *testing.T) {
