@@ -104,15 +104,12 @@ func (m *Member) startInstance(log *storage.Log) (*instance, error) {
 	m.saveBucketLocation()
 	m.saveProtections()
 	in := &instance{member: m, log: log, hasUsers: make(chan struct{}), promoting: make(chan promotion, 1)}
-	identity, err := core.ReadIdentity(log.State().Data)
-	if err != nil {
-		return nil, errors.Join(err, log.Close())
-	}
-	if err := in.startNode(identity); err != nil {
+	saved, _ := core.ReadFormer(log.State().Data) // startNode reports an invalid state
+	if err := in.startNode(); err != nil {
 		return nil, errors.Join(err, log.Close())
 	}
 	in.serve()
-	if identity.Member && identity.Level < catalog.MinLevel {
+	if saved.Cluster != 0 && !saved.Incomplete && saved.Level < catalog.MinLevel {
 		in.background.Go(in.reportMinLevel)
 	}
 	m.logger.Info("listening", "address", m.Addr().String(), "node", m.opts.Self)
@@ -153,8 +150,12 @@ func (m *Member) openLog() (*storage.Log, error) {
 
 // startNode sets up the connections to the other nodes, and starts replication. On a single server, it waits until the
 // node has become the leader, and has looked at its bucket.
-func (in *instance) startNode(identity core.Identity) (err error) {
+func (in *instance) startNode() error {
 	m, o := in.member, &in.member.opts
+	identity, err := core.ReadIdentity(in.log.State().Data)
+	if err != nil {
+		return err
+	}
 	in.cluster, err = cluster.New(cluster.Options{
 		Self: o.Self, Conf: &o.Conf, Dir: o.Dir, Identity: identity, Join: o.Join, Keys: m.keys,
 		Announcement:  transport.Announcement{Address: o.Advertise, External: o.ExternalAdvertise, Rack: o.Rack},

@@ -3,8 +3,6 @@ package core
 import (
 	"fmt"
 	"math/rand/v2"
-
-	"github.com/zue-log/zue/replication/catalog"
 )
 
 // Identity describes the node that a log belongs to. It can be read before the log is opened, or if the log cannot be
@@ -20,8 +18,6 @@ type Identity struct {
 	Alone bool
 	// Nodes are the nodes of the cluster with their addresses, as in [Core.Nodes].
 	Nodes []Node
-	// Level is the highest format level that the log may contain.
-	Level catalog.Level
 
 	list nodeList
 }
@@ -34,7 +30,7 @@ func ReadIdentity(state []byte) (Identity, error) {
 		return Identity{}, err
 	}
 	return Identity{
-		Peer: st.self, Cluster: st.cluster, Member: st.inCluster(), Level: st.level,
+		Peer: st.self, Cluster: st.cluster, Member: st.inCluster(),
 		Alone: st.phase == phaseActive && st.isOnlyVoter(), Nodes: st.nodeList.nodes, list: st.nodeList,
 	}, nil
 }
