@@ -63,7 +63,10 @@ func (c *Core) obstacleToMinLevel() error {
 			return fmt.Errorf("node %d has not reported its highest level: start it or, if it is gone for good, "+
 				`run "zue-client cluster remove %[1]d"`, voter.Node())
 		}
-		if level < catalog.MinLevel && !planted.Bug("old voter ignored") {
+		if planted.Bug("old voter ignored") {
+			continue
+		}
+		if level < catalog.MinLevel {
 			return fmt.Errorf("node %d knows only levels up to %d: upgrade it, "+
 				"or return to the old version on all nodes", voter.Node(), level)
 		}
