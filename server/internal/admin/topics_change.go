@@ -43,13 +43,13 @@ type Change struct {
 	Source string
 	First  uint32
 	// ProtocolErr is an error that the protocol handler has found, such as an invalid replication factor. As in Kafka,
-	// the broker reports it only if the topic's name and settings are valid.
+	// it is reported only if the topic's name and settings are valid.
 	ProtocolErr error
 	// Automatic marks the creation of a topic that a client merely uses. It is the same in all changes of a request.
 	Automatic bool
 
-	// Err is why the change was refused, or why its outcome is unknown. If the caller sets it, the broker skips the
-	// change.
+	// Err is why the change was refused, or why its outcome is unknown. If the caller sets it, the change is
+	// skipped.
 	Err error
 }
 
@@ -104,7 +104,7 @@ func authorizeChange(c *broker.Caller, ch *catalog.Change) error {
 // fail on its own, which sets its Err. A follower forwards them to the leader, and waits until it has replicated them.
 // With dryRun, the changes are only validated.
 //
-// If the request as a whole has failed, ChangeTopics also returns the error.
+// If the request as a whole has failed, Change also returns the error.
 func (tp *Topics) Change(c *broker.Caller, changes []Change, dryRun bool) error {
 	request := topicChanges{DryRun: dryRun, Administrator: c.Administrator()}
 	var pending []*Change

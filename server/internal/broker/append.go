@@ -115,7 +115,7 @@ func (c *Caller) appendAs(a *Append, kind AppendKind) {
 	c.appendPaid(a, kind)
 }
 
-// appendPaid is like appendAs, for batches that the caller's byte rate was charged with already.
+// appendPaid is like appendAs, for batches that were already charged to the caller's byte rate.
 func (c *Caller) appendPaid(a *Append, kind AppendKind) {
 	// The extra count keeps Done from being called before all log entries of the request are submitted.
 	a.pending.Store(1)

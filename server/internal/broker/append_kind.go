@@ -25,7 +25,7 @@ var (
 var (
 	// inTransaction is Produce, and also accepts transactional batches: see [Broker.AppendTransactional].
 	inTransaction = AppendKind{3}
-	// single is Atomic for one batch, which can therefore share its log entry with other appends.
+	// single is for one batch, which is atomic by itself, and so may share its log entry with other appends.
 	single = AppendKind{4}
 	// stubs stand for batches that another node has validated and charged: see [Broker.NewStubAppend].
 	stubs = AppendKind{5}

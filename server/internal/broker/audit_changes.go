@@ -34,8 +34,8 @@ func (c *Caller) AuditAuthor() audit.Author {
 	}
 }
 
-// AuditLater is for a change that replaces this broker, as a promotion does. It returns a function that logs the change
-// and its outcome, and writes the audit record, with the next broker.
+// AuditLater is for a change whose record cannot be committed first, such as a promotion, which replaces this broker.
+// It returns a function that logs the change and its outcome, and queues the audit record in the broker that runs then.
 func (c *Caller) AuditLater(event string, attrs ...any) func(next *Broker, outcome error) {
 	by, auditing := c.Requester(), c.Auditing()
 	var records []audit.Record

@@ -59,7 +59,7 @@ func (c *Caller) FindTopic(name string) (Topic, error) {
 	return t, errcode.New(errcode.UnknownTopic, "there is no topic %q", name)
 }
 
-// ErrUnknownTopic does not repeat the name of the topic.
+// ErrUnknownTopic reports that a topic does not exist. Its message does not name the topic.
 var ErrUnknownTopic = errcode.New(errcode.UnknownTopic, "the topic does not exist")
 
 // TopicID identifies a topic for ever. A topic that is created again, also in another cluster, has another id.

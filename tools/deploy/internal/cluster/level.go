@@ -4,6 +4,8 @@ import (
 	"context"
 	"fmt"
 	"strconv"
+
+	"github.com/zue-log/zue/replication/catalog"
 )
 
 // highestLevel returns the highest format level (like Kafka's metadata.version) that a binary supports, given the
@@ -38,18 +40,15 @@ func (c *Cluster) checkLevel(ctx context.Context, id string, maxLevel uint8) err
 	return nil
 }
 
-// minLevel is the lowest format level at which today's servers accept changes.
-const minLevel = 3
-
-// checkMinLevel prevents a rolling upgrade of a cluster below minLevel. Appends would fail from the moment at which an
+// checkMinLevel prevents a rolling upgrade of a cluster below MinLevel. Appends would fail from the moment at which an
 // upgraded node leads, and the servers would then raise the level, after which there may be no way back.
 func (v *view) checkMinLevel() error {
-	if v.level() == 0 || v.level() >= minLevel {
+	if v.level() == 0 || v.level() >= uint8(catalog.MinLevel) {
 		return nil
 	}
 	return fmt.Errorf("the cluster has format level %d, and a rolling upgrade needs level %d: run "+
 		`"zue-client cluster raise-level %[2]d" first or, if the servers do not know that level, take a backup, `+
-		`and stop them with "zue-deploy down"`, v.level(), minLevel)
+		`and stop them with "zue-deploy down"`, v.level(), catalog.MinLevel)
 }
 
 // suggestLevel tells the operator how to raise the format level (like Kafka's metadata.version) if the running binaries
