@@ -21,6 +21,11 @@ var titles = map[string]string{
 	"queue-500":   "Work queue, 500 jobs at a time",
 	"end-to-end":  "Latency from producer to consumer",
 	"consume":     "Consume from memory",
+
+	"raw-produce-1KiB":  "Broker alone: write small batches",
+	"raw-produce-16KiB": "Broker alone: write batches of 16 KiB",
+	"raw-fetch-1KiB":    "Broker alone: read small batches",
+	"raw-fetch-16KiB":   "Broker alone: read batches of 16 KiB",
 }
 
 // bar is one bar of the benchmark chart. It compares Zue's and Kafka's median results for one workload, such as their

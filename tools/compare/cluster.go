@@ -31,6 +31,7 @@ type cluster struct {
 	nodes     []*node
 	network   network       // empty if the nodes listen on 127.0.0.1
 	store     objectStore   // not started unless a workload needs a bucket
+	ca        caCertificate // nil without -tls
 	startTime time.Duration // how long the last start took, until all nodes responded
 	warmUps   []*job        // the warm-up jobs that have run since the last start
 }
@@ -67,6 +68,11 @@ func (c *comparison) startCluster(ctx context.Context, s session) (_ *cluster, e
 	}
 	if err != nil {
 		return nil, err
+	}
+	if c.tls {
+		if err := cl.issueCertificate(addresses); err != nil {
+			return nil, err
+		}
 	}
 	if s.system.kafka {
 		err = cl.configureKafka(ctx, c.classpath, addresses[:s.nodes], addresses[s.nodes:])
@@ -126,6 +132,9 @@ func (cl *cluster) configureZue(server string, addresses []string) error {
 		if cl.store.endpoint != "" {
 			args = append(args, "--bucket", "s3://compare/zue", "--rack", rackName(i))
 		}
+		if cl.ca != nil {
+			args = append(args, "--tls-cert", cl.keyFile(), "--tls-key", cl.keyFile(), "--tls-ca", cl.caFile())
+		}
 		if cl.system.invertFsync {
 			args = append(args, "--sync", "never")
 		}
@@ -148,6 +157,16 @@ share.coordinator.state.topic.replication.factor=%[6]d
 share.coordinator.state.topic.min.isr=%[7]d
 `
 
+// kafkaTLSProperties is the format string for the properties that make clients and replicas use TLS, on the listener
+// that is called PLAINTEXT.
+const kafkaTLSProperties = `listener.security.protocol.map=PLAINTEXT:SSL,CONTROLLER:PLAINTEXT
+inter.broker.listener.name=PLAINTEXT
+ssl.keystore.type=PEM
+ssl.keystore.location=%s
+ssl.truststore.type=PEM
+ssl.truststore.location=%s
+`
+
 // configureKafka writes the properties, formats the log directory and prepares the command line of each Kafka node.
 func (cl *cluster) configureKafka(ctx context.Context, classpath string, addresses, controllers []string) error {
 	var voters []string
@@ -162,6 +181,9 @@ func (cl *cluster) configureKafka(ctx context.Context, classpath string, address
 		file := data + ".properties"
 		properties := fmt.Appendf(nil, kafkaProperties,
 			i+1, strings.Join(voters, ","), address, controllers[i], data, n, n/2+1)
+		if cl.ca != nil {
+			properties = fmt.Appendf(properties, kafkaTLSProperties, cl.keyFile(), cl.caFile())
+		}
 		if err := os.WriteFile(file, properties, 0o600); err != nil {
 			return err
 		}
@@ -196,7 +218,7 @@ func (cl *cluster) start(ctx context.Context) error {
 	}
 	timeout := time.After(nodeTimeout)
 	for _, n := range cl.nodes {
-		for !n.responds() {
+		for !n.responds(cl.ca) {
 			select {
 			case <-n.exited:
 				return fmt.Errorf("the node at %s has exited:\n%s", n.address, n.log)
@@ -212,11 +234,13 @@ func (cl *cluster) start(ctx context.Context) error {
 
 // responds reports whether a node responds to a Metadata request with at least one broker. It sends the request by
 // hand, because a client library's backoff would distort the measured startup time.
-func (n *node) responds() bool {
+func (n *node) responds(ca caCertificate) bool {
 	conn, err := n.namespace.dial(context.Background(), "tcp", n.address)
 	if err != nil {
 		return false
 	}
+	host, _, _ := net.SplitHostPort(n.address)
+	conn = ca.secure(conn, host)
 	defer conn.Close()
 	_ = conn.SetDeadline(time.Now().Add(time.Second))
 	// Size, key 3, version 1, correlation id, no client id, no topics.
@@ -249,11 +273,21 @@ func (cl *cluster) restart(ctx context.Context, settleTime time.Duration) error 
 	return ctx.Err()
 }
 
-// dropCache removes the cluster's files from the page cache.
-func (cl *cluster) dropCache() error {
+// syncFile writes a file's dirty pages to the disk.
+func syncFile(path string) error {
+	f, err := os.Open(path)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	return f.Sync()
+}
+
+// eachFile calls do with the path of each file of the cluster.
+func (cl *cluster) eachFile(do func(path string) error) error {
 	return filepath.WalkDir(cl.dir, func(path string, entry fs.DirEntry, err error) error {
 		if err == nil && entry.Type().IsRegular() {
-			err = evict(path)
+			err = do(path)
 		}
 		if errors.Is(err, fs.ErrNotExist) { // a node has removed the file
 			return nil

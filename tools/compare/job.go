@@ -12,6 +12,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/zue-log/zue/storage/batch"
 )
 
 // jobVariable is the environment variable that makes this program act as the load generator of a benchmark, in a child
@@ -26,15 +28,19 @@ type job struct {
 	ColdTopic  string // for "disturb" and "*-beside": the topic that is read while the producers run
 	Partitions int
 	Clients    int
-	Size       int    // bytes in a value; at least 8
-	Rate       int    // records per second
-	Batch      int    // for "fill", "queue", "batches" and "racks": records in each batch
-	Take       int    // for "queue": records that a share consumer fetches at a time
-	Bytes      int64  // for "fill" and "queue": bytes to write; -bytes is the default and the maximum
-	Flush      bool   // set flush.messages=1 on the topic, so that Kafka syncs before it responds
-	Direct     bool   // create the topic with storage=direct
-	Bucket     string // the URL of the bucket's proxy, if there is one
+	Consumers  int         // for "raw-fetch" and "raw-tail": clients that each read all records
+	Size       int         // bytes in a value; at least 8
+	Rate       int         // records per second
+	Batch      int         // for "fill", "queue", "batches", "racks" and "raw-*": records in each batch
+	Take       int         // for "queue": records that a share consumer fetches at a time
+	Bytes      int64       // for "fill", "queue" and "raw-*": bytes to write; -bytes is the default and the maximum
+	Flush      bool        // set flush.messages=1 on the topic, so that Kafka syncs before it responds
+	Direct     bool        // create the topic with storage=direct
+	Bucket     string      // the URL of the bucket's proxy, if there is one
+	Codec      batch.Codec // for "raw-*"
+	Idempotent bool        // for "raw-*"; the other producers always are
 	Duration   time.Duration
+	CA         caCertificate
 	Brokers    []string
 	Pids       []int // of the brokers
 

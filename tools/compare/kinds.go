@@ -42,6 +42,10 @@ var kinds = map[string]func(*job){
 	"batches":       (*job).batches,
 	"racks":         (*job).inRacks,
 	"single-beside": (*job).singleBesideReplay,
+
+	"raw-produce": (*job).rawProduce,
+	"raw-fetch":   (*job).rawFetch,
+	"raw-tail":    (*job).rawTail,
 }
 
 // forever is the context of all requests. It needs no deadline, because the parent process kills a job that hangs.
@@ -52,7 +56,7 @@ func (j *job) connect(extraOptions ...kgo.Opt) *kgo.Client {
 	return must(kgo.NewClient(append([]kgo.Opt{
 		kgo.SeedBrokers(j.Brokers...), kgo.DefaultProduceTopic(j.Topic), kgo.DisableClientMetrics(),
 		kgo.ProducerBatchCompression(kgo.NoCompression()), kgo.RecordPartitioner(kgo.ManualPartitioner()),
-		kgo.MetadataMinAge(100 * time.Millisecond), kgo.ProducerLinger(0),
+		kgo.MetadataMinAge(100 * time.Millisecond), kgo.ProducerLinger(0), kgo.DialTLSConfig(j.CA.config()),
 	}, extraOptions...)...))
 }
 
@@ -192,7 +196,7 @@ func (j *job) kafkaStep() func() {
 
 // nativeStep returns a function that appends one record to a random partition, with a new client of Zue's own protocol.
 func (j *job) nativeStep() func() {
-	c, value := must(client.Dial(forever, j.Brokers, client.Options{})), j.randomValue()
+	c, value := must(client.Dial(forever, j.Brokers, client.Options{TLS: j.CA.config()})), j.randomValue()
 	partitions := must(c.Topic(forever, j.Topic)).Partitions()
 	return func() { must(partitions[j.randomPartition()].Append(forever, nil, value)) }
 }
@@ -363,7 +367,7 @@ func (j *job) disturb() {
 	steps := j.producers(j.kafkaStep)
 	alone := percentile(latenciesOf(repeatFor(j.Duration, steps)), 99)
 
-	reader := job{Kind: "consume", Topic: j.ColdTopic, Bytes: j.Bytes, Brokers: j.Brokers, Pids: j.Pids}
+	reader := job{Kind: "consume", Topic: j.ColdTopic, Bytes: j.Bytes, Brokers: j.Brokers, Pids: j.Pids, CA: j.CA}
 	ctx, cancel := context.WithCancel(forever)
 	go func() {
 		defer cancel()

@@ -83,7 +83,7 @@ func (j *job) besideReplay(acknowledged *atomic.Int64) {
 	}
 	time.Sleep(j.Duration / 2) // let the producers fill their pipelines
 	alone := rateDuring(func() { time.Sleep(2 * j.Duration) })
-	reader := job{Kind: "spread", Topic: j.ColdTopic, Bytes: j.Bytes, Brokers: j.Brokers}
+	reader := job{Kind: "spread", Topic: j.ColdTopic, Bytes: j.Bytes, Brokers: j.Brokers, CA: j.CA}
 	var replay []figure
 	beside := rateDuring(func() { replay = must(reader.run(forever)) })
 	j.report("alone, records/s", alone)

@@ -39,6 +39,7 @@ type options struct {
 	bytes     int64          // the size of each topic that is read from disk
 	server    string         // the path of zue-server; "": build it
 	port      int            // the first of the ports to listen on
+	tls       bool           // clients and nodes use TLS
 	chart     string         // the SVG file to draw the results into; "": none
 }
 
@@ -77,6 +78,7 @@ func parseFlags(args []string) (o options, err error) {
 		"length of a measurement; warm-ups and pauses are proportional to it")
 	flags.StringVar(&o.server, "server", "", "`path` of zue-server (default: build it)")
 	flags.IntVar(&o.port, "port", 19092, "first of six `ports` on 127.0.0.1")
+	flags.BoolVar(&o.tls, "tls", false, "use TLS for the clients, and between the nodes")
 	flags.StringVar(&o.chart, "chart", "", "also draw the main figure of each workload into this SVG `file`")
 	_ = flags.Parse(args) // it exits after an error
 	if flags.NArg() > 0 {
@@ -244,7 +246,12 @@ func (c *comparison) runWorkload(ctx context.Context, cl *cluster, w workload) (
 		}
 	}
 	if w.cold {
-		if err := cl.dropCache(); err != nil {
+		if err := cl.eachFile(evict); err != nil {
+			return nil, err
+		}
+	}
+	if w.synced {
+		if err := cl.eachFile(syncFile); err != nil {
 			return nil, err
 		}
 	}
@@ -285,6 +292,7 @@ func (c *comparison) jobFor(cl *cluster, j job) job {
 		j.Pids = append(j.Pids, n.cmd.Process.Pid)
 	}
 	j.namespace = cl.network.clients
+	j.CA = cl.ca
 	j.Bucket = cl.store.endpoint
 	j.Duration = c.duration
 	if j.Bytes == 0 || j.Bytes > c.bytes {

@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/zue-log/zue/storage/batch"
 	"github.com/zue-log/zue/tests/harness"
 )
 
@@ -58,6 +59,21 @@ func TestEachWorkload(t *testing.T) {
 		}
 	}
 	requireNothingLeft(t, o, dir)
+}
+
+func TestTLS(t *testing.T) {
+	o, _ := tinyOptions(t, "-tls", "-workloads", "(single-64-native|raw-tail-16KiB)/3")
+	var out strings.Builder
+	require.NoError(t, compare(t.Context(), o, &out, log.New(t.Output(), "", log.Lmicroseconds)))
+	assert.Regexp(t, `\| raw-tail-16KiB/3 \| rate, MB/s \| [0-9]`, out.String())
+}
+
+// The rates of the raw workloads count eventSize bytes for each record.
+func TestEventSize(t *testing.T) {
+	for _, records := range []int{8, 128, 4096} {
+		size := len((&job{Batch: records}).eventBatch()) - batch.FrameSize - batch.HeaderSize
+		assert.InDelta(t, records*eventSize, size, float64(records))
+	}
 }
 
 // cancelAt is a writer that calls cancel when it gets a text.

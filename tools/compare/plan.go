@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"os/exec"
 	"slices"
+
+	"github.com/zue-log/zue/storage/batch"
 )
 
 // system is a configuration of Zue or Kafka that is benchmarked. Each one gets a column in the table of results.
@@ -28,6 +30,7 @@ type workload struct {
 	warmUps []*job // only for Kafka
 	before  []job  // run first, and are not measured
 	cold    bool   // the job starts with a restarted server and an empty page cache
+	synced  bool   // the job starts when all earlier writes are on the disk
 	link    int64  // bytes per second to which each node's link is limited during the job; 0: no limit
 	writes  bool   // the result depends on syncing, so zue-nosync and kafka-sync run it too
 	// bucket gives the cluster an object store and three racks, and is only for Zue. slowBucket makes the store take
@@ -119,6 +122,22 @@ var suites = []suite{
 		{name: "idle", warmUps: forConsumers, job: job{Kind: "idle", Clients: 10, Partitions: 500}},
 	}},
 	{nodes: []int{3}, workloads: []workload{{name: "failover", job: job{Kind: "failover", Partitions: 12, Size: 100}}}},
+	// The brokers alone, with clients that cost almost nothing.
+	{workloads: []workload{
+		rawWorkload("produce-1KiB", rawJob("raw-produce", 1<<10, 256)),
+		rawWorkload("produce-16KiB", rawJob("raw-produce", 16<<10, 16)),
+		rawWorkload("produce-512KiB", rawJob("raw-produce", 512<<10, 1)),
+		rawWorkload("produce-lz4", compressed(rawJob("raw-produce", 16<<10, 16), batch.CodecLZ4)),
+		rawWorkload("produce-zstd", compressed(rawJob("raw-produce", 16<<10, 16), batch.CodecZstd)),
+		rawWorkload("idempotent-1KiB", idempotent(rawJob("raw-produce", 1<<10, 256))),
+		rawWorkload("idempotent-16KiB", idempotent(rawJob("raw-produce", 16<<10, 16))),
+		rawWorkload("tail-1KiB", rawJob("raw-tail", 1<<10, 256)),
+		rawWorkload("tail-16KiB", rawJob("raw-tail", 16<<10, 16)),
+		rawFetchWorkload("fetch-1KiB", 1<<10, 256, 4),
+		rawFetchWorkload("fetch-16KiB", 16<<10, 16, 4),
+		rawFetchWorkload("fetch-512KiB", 512<<10, 1, 4),
+		rawFetchWorkload("fanout-1KiB", 1<<10, 256, 16),
+	}},
 	// Reads from disk: 1,000 partitions with 1 record per batch, and 100 partitions with 16.
 	coldSuite(1000, 1),
 	coldSuite(100, 16),
@@ -152,6 +171,43 @@ var suites = []suite{
 	bucketSuite("direct-stubs", []int{3}, workload{
 		job: direct(job{Kind: "batches", Clients: 8, Partitions: 1000, Size: 300, Batch: 1}),
 	}),
+}
+
+// forRaw warms Kafka up with many small requests, which make the JVM compile soonest, and do not fill the disk.
+var forRaw = func() []*job {
+	small := job{Kind: "raw-tail", Clients: 1, Consumers: 1, Partitions: 3, Batch: 4}
+	return []*job{&small, new(idempotent(compressed(small, batch.CodecLZ4))), new(compressed(small, batch.CodecZstd))}
+}()
+
+// rawJob returns a job of four producers or consumers, with batches of batchBytes before compression.
+func rawJob(kind string, batchBytes, partitions int) job {
+	return job{Kind: kind, Clients: 4, Consumers: 4, Partitions: partitions, Batch: batchBytes / eventSize}
+}
+
+func compressed(j job, codec batch.Codec) job {
+	j.Codec = codec
+	return j
+}
+
+func idempotent(j job) job {
+	j.Idempotent = true
+	return j
+}
+
+// rawWorkload returns a workload that measures a job that writes. A short run of the job comes first, because the JVM
+// compiles its code anew for the first requests of another shape.
+func rawWorkload(name string, j job) workload {
+	short := j
+	short.Bytes = 200_000_000
+	return workload{name: "raw-" + name, job: j, warmUps: forRaw, before: []job{short}, writes: true, synced: true}
+}
+
+// rawFetchWorkload returns a workload that fills a topic, reads it for a while, and then measures its consumers.
+func rawFetchWorkload(name string, batchBytes, partitions, consumers int) workload {
+	fill := rawJob("raw-produce", batchBytes, partitions)
+	fill.Topic, fill.Bytes = name, 400_000_000
+	fetch := job{Kind: "raw-fetch", Topic: name, Consumers: consumers}
+	return workload{name: "raw-" + name, job: fetch, warmUps: forRaw, before: []job{fill, fetch}, synced: true}
 }
 
 // largeBatches and batchesInRacks write batches of 128 KiB. The racks together write 6 MB/s.
@@ -257,7 +313,7 @@ func (o options) selectWorkloads(s suite, sys system, nodes int) []workload {
 		return nil
 	}
 	workloads := slices.DeleteFunc(slices.Clone(s.workloads), func(w workload) bool {
-		impossible := sys.kafka && (w.job.Kind == "native" || w.bucket)
+		impossible := sys.kafka && (w.job.Kind == "native" || w.bucket) || o.tls && w.bucket
 		// Changing the fsync setting makes no difference to a workload that does not measure writes.
 		sameAsDefault := sys.invertFsync && !w.writes
 		return impossible || sameAsDefault || !o.workloads.MatchString(w.nameWith(nodes))

@@ -27,6 +27,15 @@ func checkMachine(o options) error {
 	}
 	// A rough estimate: twice the size of a test topic, plus 1 GiB for each second of producing at full speed.
 	need := 2*uint64(o.bytes) + uint64(o.duration.Seconds()*(1<<30))
+	for _, s := range o.sessions() {
+		var raw uint64 // the topics of a session stay until its end
+		for _, w := range s.workloads {
+			if w.synced && w.writes {
+				raw += min(uint64(o.bytes), uint64(o.duration.Seconds()*(1<<30)))
+			}
+		}
+		need = max(need, raw*5/4)
+	}
 	if free := disk.Bavail * uint64(disk.Frsize); free < need {
 		return fmt.Errorf("%s has %s free, and the workloads need about %s: set TMPDIR to another disk, or lower -bytes and -duration",
 			dir, humanize.IBytes(free), humanize.IBytes(need))
