@@ -66,6 +66,7 @@ type node struct {
 
 	hasDefault       bool   // of an enum
 	logical          string // the logical type, if it is known and valid
+	time             *timeType
 	precision, scale int
 	// plain has the branch of a union that a JSON value without a tag belongs to, or -1, for each of jsonKinds.
 	plain [len(jsonKinds)]int16

@@ -147,7 +147,7 @@ func (d *decoder) integer(n *node) {
 	if n.kind == "int" && count != int64(int32(count)) {
 		d.fail(fmt.Errorf("%d is out of range for an int", count))
 	}
-	if t := timeTypes[n.logical]; t != nil {
+	if t := n.time; t != nil {
 		if at, ok := t.time(count); ok {
 			d.out = append(at.AppendFormat(append(d.out, '"'), t.layout), '"')
 			return

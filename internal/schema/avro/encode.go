@@ -5,10 +5,12 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"slices"
 	"strconv"
 	"strings"
 
 	"github.com/zue-log/zue/internal/schema/format"
+	"github.com/zue-log/zue/internal/schema/jsonscan"
 )
 
 // encoder converts JSON to Avro's binary encoding.
@@ -25,11 +27,11 @@ func (s *schema) Encode(dst, json []byte, message string) ([]byte, error) {
 	if message != "" {
 		return nil, fmt.Errorf("message %q: only Protobuf schemas have messages", message)
 	}
-	v, err := parseJSON(json, 2*(format.MaxDepth+1)) // each level may have the tag of a union
+	v, err := parseRecordJSON(json)
 	if err != nil {
 		return nil, err
 	}
-	e := encoder{out: dst, start: len(dst)}
+	e := encoder{out: slices.Grow(dst, min(len(json), maxPayload)), start: len(dst)}
 	if err := e.value(s.root, v, 0); err != nil {
 		return nil, err
 	}
@@ -67,7 +69,7 @@ func (e *encoder) value(n *node, v *value, depth int) error {
 	case n.kind == "union":
 		return e.union(n, v, depth)
 	}
-	if usual, other := n.jsonForms(); !strings.ContainsRune(usual+other, rune(v.kind)) {
+	if usual, other := n.jsonForms(); !v.isOneOf(usual) && !v.isOneOf(other) {
 		return mismatch(n, v)
 	}
 	switch n.kind {
@@ -112,14 +114,12 @@ func (n *node) bits() int {
 
 func (e *encoder) integer(n *node, v *value) error {
 	if v.kind == '"' && !e.inDefault {
-		count, err := timeTypes[n.logical].parse(v)
+		count, err := n.time.parse(v)
 		e.out = binary.AppendVarint(e.out, count)
 		return err
 	}
-	parsed, isNumber := parseNumber(v.text)
-	digits, _ := parsed.scaled(0, 19)
-	count, err := strconv.ParseInt(digits, 10, n.bits())
-	if v.kind != '0' || !isNumber || err != nil {
+	count, err := strconv.ParseInt(jsonscan.Integer(v.text), 10, n.bits())
+	if v.kind != '0' || err != nil {
 		return fmt.Errorf("expected %s (a %d-bit integer), but found %s", n, n.bits(), v)
 	}
 	e.out = binary.AppendVarint(e.out, count)
@@ -131,13 +131,17 @@ func (e *encoder) float(n *node, v *value) error {
 		return mismatch(n, v)
 	}
 	f, err := strconv.ParseFloat(v.text, n.bits())
-	exact, isNumber := parseNumber(v.text)
+	inRange := err == nil
 	// strconv takes up to a thousand times as long for a number with many digits, or outside the type's normal range.
 	subnormal := math.Abs(f) < 0x1p-1022 || n.kind == "float" && math.Abs(f) < 0x1p-126
-	if len(exact.digits) > 17 || subnormal || math.IsInf(f, 0) {
-		e.steps += min(max(exact.exponent, -exact.exponent, len(exact.digits)), 500)
+	if abnormal := subnormal || math.IsInf(f, 0); abnormal || len(v.text) > 17 {
+		exact, isNumber := jsonscan.ParseNumber(v.text)
+		if abnormal || len(exact.Digits) > 17 {
+			e.steps += min(max(exact.Exponent, -exact.Exponent, len(exact.Digits)), 500)
+		}
+		inRange = inRange && (isNumber || v.kind != '0')
 	}
-	if err != nil || v.kind == '0' && !isNumber {
+	if !inRange {
 		return fmt.Errorf("%s is out of range for a %s", v, n)
 	}
 	if math.IsNaN(f) {
@@ -219,7 +223,7 @@ func (e *encoder) unionDefault(n *node, v *value, depth int) error {
 }
 
 func (e *encoder) record(n *node, v *value, depth int) error {
-	given := make(map[int]*value)
+	given := slices.Grow(make([]*value, 0, 16), len(n.fields))[:len(n.fields)]
 	for _, member := range v.items {
 		e.steps += 1 + len(member.key)/32
 		if i, ok := n.index[member.key]; ok {
@@ -228,6 +232,7 @@ func (e *encoder) record(n *node, v *value, depth int) error {
 			return &fieldError{fmt.Sprintf("%.80s", member.key), fmt.Errorf("%s has no such field", n)}
 		}
 	}
+	e.steps += len(given) / 64 // a union's default can try a record again and again, and fail at its first field
 	for i, f := range n.fields {
 		var err error
 		if member := given[i]; member != nil {

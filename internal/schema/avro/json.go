@@ -2,14 +2,15 @@ package avro
 
 import (
 	"bytes"
-	"errors"
 	"fmt"
-	"io"
 	"regexp"
 	"strconv"
 	"strings"
 
 	"github.com/go-json-experiment/json/jsontext"
+
+	"github.com/zue-log/zue/internal/schema/format"
+	"github.com/zue-log/zue/internal/schema/jsonscan"
 )
 
 // value is parsed JSON that keeps the order of members and the digits of numbers.
@@ -31,6 +32,8 @@ func (v *value) get(key string) *value {
 	}
 	return absent
 }
+
+func (v *value) isOneOf(kinds string) bool { return strings.IndexByte(kinds, byte(v.kind)) >= 0 }
 
 // String describes the value for an error message.
 func (v *value) String() string {
@@ -60,31 +63,53 @@ func blankComments(text []byte) []byte {
 	})
 }
 
+// jsonReader builds the values of a schema or a record.
 type jsonReader struct {
-	*jsontext.Decoder
+	*jsonscan.Reader
+	isSchema bool
 	maxDepth int
 	values   int
+	// A record's values are allocated chunkSize at a time. In a schema, a default would keep its whole chunk in memory.
+	chunkSize int
+	chunk     []value
 }
 
-func parseJSON(text []byte, maxDepth int, options ...jsontext.Options) (*value, error) {
-	r := jsonReader{Decoder: jsontext.NewDecoder(bytes.NewBuffer(text), options...), maxDepth: maxDepth}
+func parseSchemaJSON(text []byte) (*value, error) {
+	r := jsonReader{isSchema: true, maxDepth: format.MaxDepth, chunkSize: 1}
+	return r.parse(text)
+}
+
+func parseRecordJSON(text []byte) (*value, error) {
+	r := jsonReader{
+		maxDepth:  2 * (format.MaxDepth + 1), // each level may have the tag of a union
+		chunkSize: min(bytes.Count(text, []byte(","))+2, 256),
+	}
+	return r.parse(text)
+}
+
+func (r *jsonReader) parse(text []byte) (*value, error) {
+	r.Reader = jsonscan.Open(text, r.isSchema)
+	defer r.Close()
 	v, err := r.read()
 	if err != nil {
 		return nil, fmt.Errorf("invalid JSON: %.300s", strings.TrimPrefix(err.Error(), "jsontext: "))
 	}
-	end := r.InputOffset()
-	if _, err := r.ReadToken(); !errors.Is(err, io.EOF) {
-		return nil, fmt.Errorf("invalid JSON: unexpected text after offset %d", end)
+	if !r.AtEnd() {
+		return nil, fmt.Errorf("invalid JSON: unexpected text after offset %d", r.InputOffset())
 	}
 	return v, nil
 }
 
 func (r *jsonReader) read() (*value, error) {
-	token, err := r.ReadToken()
-	if err != nil {
+	if err := r.Next(); err != nil {
 		return nil, err
 	}
-	v := &value{kind: token.Kind(), text: token.String()}
+	if len(r.chunk) == 0 {
+		r.chunk = make([]value, r.chunkSize)
+	}
+	v := &r.chunk[0]
+	r.chunk = r.chunk[1:]
+	v.kind, v.text = r.Kind, r.Text
 	r.values++
 	switch {
 	case r.values > maxValues:
@@ -93,37 +118,48 @@ func (r *jsonReader) read() (*value, error) {
 		return nil, errTooDeep
 	case v.kind == '0' && len(v.text) > maxNumberBytes:
 		return nil, fmt.Errorf("the number at offset %d is longer than %d bytes", r.InputOffset(), maxNumberBytes)
-	case v.kind != '{' && v.kind != '[':
-		return v, nil
+	case v.kind == '{' || v.kind == '[':
+		return v, r.readItems(v)
 	}
-	positions := map[string]int{}
-	for r.PeekKind() != '}' && r.PeekKind() != ']' {
-		key, position := "", len(v.items)
+	return v, nil
+}
+
+func (r *jsonReader) readItems(v *value) error {
+	items := make([]*value, 0, 16)
+	for kind := r.PeekKind(); kind != '}' && kind != ']'; kind = r.PeekKind() {
+		var key string
 		if v.kind == '{' {
-			token, err := r.ReadToken()
-			if err != nil {
-				return nil, err
+			if err := r.Next(); err != nil {
+				return err
 			}
-			key = token.String()
+			key = r.Text
 			r.values++
-			// As in Java, a repeated key in a schema has its first position and its last value.
-			if first, ok := positions[key]; ok {
-				position = first
-			}
-			positions[key] = position
 		}
 		item, err := r.read()
 		if err != nil {
-			return nil, err
+			return err
 		}
 		item.key = key
-		if position == len(v.items) {
-			v.items = append(v.items, nil)
-		}
-		v.items[position] = item
+		items = append(items, item)
 	}
-	_, err = r.ReadToken()
-	return v, err
+	if r.isSchema && v.kind == '{' {
+		items = withoutRepeatedKeys(items)
+	}
+	v.items = make([]*value, len(items))
+	copy(v.items, items)
+	return r.Next()
+}
+
+// withoutRepeatedKeys gives a repeated key its first position and its last value, as Java does in a schema.
+func withoutRepeatedKeys(members []*value) []*value {
+	positions := map[string]int{}
+	for _, member := range members {
+		if _, ok := positions[member.key]; !ok {
+			positions[member.key] = len(positions)
+		}
+		members[positions[member.key]] = member
+	}
+	return members[:len(positions)]
 }
 
 // appendQuoted appends valid UTF-8 as a JSON string, with the same escapes as Java.
@@ -132,14 +168,15 @@ func appendQuoted(dst []byte, text string) []byte {
 }
 
 func appendEscaped[T string | []byte](dst []byte, text T) []byte {
-	for i := range len(text) {
-		if c := text[i]; c >= ' ' && c != '"' && c != '\\' {
-			dst = append(dst, c)
-		} else {
-			dst = appendEscape(dst, c)
+	for {
+		plain := jsonscan.PlainPrefix(text)
+		dst = append(dst, text[:plain]...)
+		if plain == len(text) {
+			return dst
 		}
+		dst = appendEscape(dst, text[plain])
+		text = text[plain+1:]
 	}
-	return dst
 }
 
 func appendEscape(dst []byte, c byte) []byte {
@@ -148,46 +185,6 @@ func appendEscape(dst []byte, c byte) []byte {
 	}
 	const hex = "0123456789ABCDEF"
 	return append(dst, '\\', 'u', '0', '0', hex[c>>4], hex[c&15])
-}
-
-// number is exactly sign digits × 10^exponent. The digits neither begin nor end with 0, so zero has none.
-type number struct {
-	sign, digits string
-	exponent     int
-}
-
-func parseNumber(text string) (n number, ok bool) {
-	if rest, negative := strings.CutPrefix(text, "-"); negative {
-		n.sign, text = "-", rest
-	}
-	if i := strings.IndexAny(text, "eE"); i >= 0 {
-		exponent, err := strconv.ParseInt(text[i+1:], 10, 31)
-		if err != nil {
-			return n, false
-		}
-		n.exponent, text = int(exponent), text[:i]
-	}
-	whole, fraction, _ := strings.Cut(text, ".")
-	all := whole + fraction
-	trimmed := strings.TrimRight(all, "0")
-	n.exponent += len(whole) - len(trimmed)
-	n.digits = strings.TrimLeft(trimmed, "0")
-	if n.digits == "" {
-		n.exponent = 0
-	}
-	return n, all != "" && strings.Trim(all, "0123456789") == ""
-}
-
-// scaled returns n × 10^scale, if that is an integer of at most precision digits.
-func (n number) scaled(scale, precision int) (string, bool) {
-	if n.digits == "" {
-		return "0", true
-	}
-	zeros := n.exponent + scale
-	if zeros < 0 || len(n.digits)+zeros > precision {
-		return "", false
-	}
-	return n.sign + n.digits + strings.Repeat("0", zeros), true
 }
 
 // withPoint returns digits ÷ 10^scale, with scale digits after the point.
@@ -200,13 +197,13 @@ func withPoint(digits string, scale int) string {
 }
 
 // javaDouble returns n in the notation of Java's Double.toString, but without rounding it.
-func (n number) javaDouble() string {
-	magnitude := len(n.digits) + n.exponent - 1
+func javaDouble(n jsonscan.Number) string {
+	magnitude := len(n.Digits) + n.Exponent - 1
 	suffix := ""
 	if magnitude < -3 || magnitude >= 7 {
-		n.exponent -= magnitude
+		n.Exponent -= magnitude
 		suffix = "E" + strconv.Itoa(magnitude)
 	}
-	scale := max(1, -n.exponent)
-	return n.sign + withPoint(n.digits+strings.Repeat("0", n.exponent+scale), scale) + suffix
+	scale := max(1, -n.Exponent)
+	return n.Sign + withPoint(n.Digits+strings.Repeat("0", n.Exponent+scale), scale) + suffix
 }

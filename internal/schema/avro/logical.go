@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/go-json-experiment/json/jsontext"
+
+	"github.com/zue-log/zue/internal/schema/jsonscan"
 )
 
 // timeType is a logical type that counts units since 1970 or since midnight.
@@ -58,6 +60,7 @@ func (n *node) parseLogicalType() {
 	}
 	if valid {
 		n.logical = logical
+		n.time = timeTypes[logical]
 	}
 }
 
@@ -118,8 +121,8 @@ func (n *node) decimalText(data []byte) (string, error) {
 
 // decimalBytes is the reverse of decimalText.
 func (n *node) decimalBytes(v *value) ([]byte, error) {
-	parsed, isNumber := parseNumber(v.text)
-	digits, fits := parsed.scaled(n.scale, n.precision)
+	parsed, isNumber := jsonscan.ParseNumber(v.text)
+	digits, fits := parsed.Scaled(n.scale, n.precision)
 	if !isNumber || !fits {
 		return nil, fmt.Errorf("expected a decimal with precision %d and scale %d, but found %s",
 			n.precision, n.scale, v)
@@ -146,7 +149,7 @@ const jsonKinds = `ntf0"[{`
 
 // jsonForms returns the jsonKinds that a value of the type usually has, and those that it may also have.
 func (n *node) jsonForms() (usual, other string) {
-	if n.isDecimal() || timeTypes[n.logical] != nil {
+	if n.isDecimal() || n.time != nil {
 		return `"`, "0"
 	}
 	switch n.kind {

@@ -10,6 +10,7 @@ import (
 	"github.com/go-json-experiment/json/jsontext"
 
 	"github.com/zue-log/zue/internal/schema/format"
+	"github.com/zue-log/zue/internal/schema/jsonscan"
 )
 
 // primitives has the primitive types without properties, which all schemas share.
@@ -50,7 +51,7 @@ func (p *parser) parseText(text string) error {
 	if !jsontext.Value(data).IsValid() {
 		data = blankComments(data)
 	}
-	v, err := parseJSON(data, format.MaxDepth, jsontext.AllowDuplicateNames(true))
+	v, err := parseSchemaJSON(data)
 	if err != nil {
 		return err
 	}
@@ -225,11 +226,11 @@ func (p *parser) parseField(f *field, space string) (err error) {
 	}
 	// Java converts a default such as "1.5" to a number.
 	if v := f.defaultValue; f.typ.isFloat() && v.kind == '"' && !isNonFinite(v.text) {
-		parsed, ok := parseNumber(strings.TrimPrefix(strings.TrimSpace(v.text), "+"))
+		parsed, ok := jsonscan.ParseNumber(strings.TrimPrefix(strings.TrimSpace(v.text), "+"))
 		if !ok {
 			return fmt.Errorf("the default %s is not a number", v)
 		}
-		f.defaultValue = &value{kind: '0', text: parsed.javaDouble()}
+		f.defaultValue = &value{kind: '0', text: javaDouble(parsed)}
 	}
 	f.aliases, err = parseAliases(f.source)
 	return err

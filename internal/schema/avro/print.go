@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/zue-log/zue/internal/schema/format"
+	"github.com/zue-log/zue/internal/schema/jsonscan"
 )
 
 // The keys that are not properties. Java drops such a key where it has no meaning, such as the "name" of an array.
@@ -300,8 +301,8 @@ func (p *printer) value(v *value, n *node) {
 	default:
 		text := v.text
 		isDouble := strings.ContainsAny(text, ".eE") || p.normalize && n.isFloat()
-		if parsed, ok := parseNumber(text); ok && isDouble {
-			text = parsed.javaDouble()
+		if parsed, ok := jsonscan.ParseNumber(text); ok && isDouble {
+			text = javaDouble(parsed)
 		}
 		if len(text) > maxNumberBytes {
 			p.err = fmt.Errorf("invalid, because a number is longer than %d bytes", maxNumberBytes)

@@ -14,6 +14,7 @@ import (
 	"github.com/go-json-experiment/json/jsontext"
 
 	"github.com/zue-log/zue/internal/schema/format"
+	"github.com/zue-log/zue/internal/schema/jsonscan"
 )
 
 const (
@@ -31,71 +32,87 @@ type orderedObject struct {
 
 // jsonReader converts JSON to nil, bool, string, json.Number, []any and map[string]any.
 type jsonReader struct {
+	*jsonscan.Reader
 	keepOrder       bool // return an orderedObject instead of a map
 	allowDuplicates bool // of two members with one name, keep the position of the first and the value of the last
 	values          int  // how many values all calls have read
 }
 
 func (r *jsonReader) read(text []byte) (any, error) {
-	decoder := jsontext.NewDecoder(bytes.NewBuffer(text), jsontext.AllowDuplicateNames(r.allowDuplicates))
-	value, err := r.value(decoder)
-	if err != nil {
-		return nil, jsonError(decoder, err)
+	r.Reader = jsonscan.Open(text, true) // object finds duplicate names in its own map
+	defer r.Close()
+	if err := r.next(); err != nil {
+		return nil, jsonError(&r.Decoder, err)
 	}
-	return value, expectEnd(decoder)
+	value, err := r.value()
+	if err != nil {
+		return nil, jsonError(&r.Decoder, err)
+	}
+	return value, expectEnd(r.Reader)
 }
 
-func (r *jsonReader) value(decoder *jsontext.Decoder) (any, error) {
-	token, err := nextToken(decoder)
-	if err != nil {
-		return nil, err
-	}
+// value converts the value whose first token has just been read.
+func (r *jsonReader) value() (any, error) {
 	r.values++
 	if r.values > maxValues {
 		return nil, fmt.Errorf("more than %d values", maxValues)
 	}
-	switch token.Kind() {
+	switch r.Kind {
 	case '{':
-		return r.object(decoder)
+		return r.object()
 	case '[':
-		items := []any{}
-		for decoder.PeekKind() != ']' {
-			item, err := r.value(decoder)
-			if err != nil {
-				return nil, err
-			}
-			items = append(items, item)
-		}
-		_, err := decoder.ReadToken()
-		return items, err
+		return r.array()
 	case '"':
-		return token.String(), nil
+		return r.Text, nil
 	case '0':
-		return canonicalNumber(token.String())
+		return canonicalNumber(r.Text)
 	case 't', 'f':
-		return token.Bool(), nil
+		return r.Kind == 't', nil
 	}
 	return nil, nil
 }
 
-func (r *jsonReader) object(decoder *jsontext.Decoder) (any, error) {
+func (r *jsonReader) array() (any, error) {
+	items := []any{}
+	for {
+		if err := r.next(); err != nil || r.Kind == ']' {
+			return items, err
+		}
+		item, err := r.value()
+		if err != nil {
+			return nil, err
+		}
+		items = append(items, item)
+	}
+}
+
+func (r *jsonReader) object() (any, error) {
 	object := orderedObject{values: map[string]any{}}
 	for {
-		token, err := decoder.ReadToken()
-		if err != nil {
+		if err := r.next(); err != nil {
 			return nil, err
 		}
-		if token.Kind() == '}' {
+		if r.Kind == '}' {
 			break
 		}
-		name := token.String()
-		if _, seen := object.values[name]; r.keepOrder && !seen {
+		name := r.Text
+		_, seen := object.values[name]
+		if seen && !r.allowDuplicates {
+			return nil, &jsontext.SyntacticError{
+				ByteOffset: r.InputOffset() - int64(len(r.Raw)), JSONPointer: r.StackPointer(), Err: jsontext.ErrDuplicateName,
+			}
+		}
+		if r.keepOrder && !seen {
 			object.names = append(object.names, name)
 		}
-		object.values[name], err = r.value(decoder)
+		if err := r.next(); err != nil {
+			return nil, err
+		}
+		value, err := r.value()
 		if err != nil {
 			return nil, err
 		}
+		object.values[name] = value
 	}
 	if r.keepOrder {
 		return object, nil
@@ -103,18 +120,19 @@ func (r *jsonReader) object(decoder *jsontext.Decoder) (any, error) {
 	return object.values, nil
 }
 
-func nextToken(decoder *jsontext.Decoder) (jsontext.Token, error) {
-	token, err := decoder.ReadToken()
-	if decoder.StackDepth() > format.MaxDepth {
-		return token, fmt.Errorf("nested more than %d levels deep", format.MaxDepth)
+func (r *jsonReader) next() error { return checkDepth(r.Reader, r.Next()) }
+
+// checkDepth returns err, which is the result of reading a token, unless that token is nested too deeply.
+func checkDepth(r *jsonscan.Reader, err error) error {
+	if r.StackDepth() > format.MaxDepth {
+		return fmt.Errorf("nested more than %d levels deep", format.MaxDepth)
 	}
-	return token, err
+	return err
 }
 
-func expectEnd(decoder *jsontext.Decoder) error {
-	end := decoder.InputOffset()
-	if _, err := decoder.ReadToken(); !errors.Is(err, io.EOF) {
-		return fmt.Errorf("unexpected text after the JSON value, which ends at byte %d", end)
+func expectEnd(r *jsonscan.Reader) error {
+	if !r.AtEnd() {
+		return fmt.Errorf("unexpected text after the JSON value, which ends at byte %d", r.InputOffset())
 	}
 	return nil
 }
@@ -132,11 +150,12 @@ func jsonError(decoder *jsontext.Decoder, err error) error {
 
 // splitNumber takes a valid JSON number apart. Its value is the digits, divided by ten to the power of scale.
 func splitNumber(text string) (sign, digits string, scale int) {
-	mantissa, exponentText, hasExponent := strings.Cut(strings.ToLower(text), "e")
+	mantissa := text
 	var exponent int64
-	if hasExponent {
+	if i := max(strings.IndexByte(text, 'e'), strings.IndexByte(text, 'E')); i >= 0 {
+		mantissa = text[:i]
 		// After an overflow, the result is the nearest 32-bit number, which is far beyond maxDigits too.
-		exponent, _ = strconv.ParseInt(exponentText, 10, 32)
+		exponent, _ = strconv.ParseInt(text[i+1:], 10, 32)
 	}
 	mantissa, negative := strings.CutPrefix(mantissa, "-")
 	whole, fraction, _ := strings.Cut(mantissa, ".")
@@ -187,6 +206,8 @@ func appendJSON(dst []byte, value any) []byte {
 		return append(bytes.TrimSuffix(dst, []byte(",")), ']')
 	case string:
 		return appendString(dst, value)
+	case json.Number:
+		return append(dst, value...)
 	case nil:
 		return append(dst, "null"...)
 	}
@@ -195,8 +216,9 @@ func appendJSON(dst []byte, value any) []byte {
 
 // appendString quotes text as Confluent does, which unlike Go's libraries writes hexadecimal digits in upper case.
 func appendString(dst []byte, text string) []byte {
-	dst = append(dst, '"')
-	for _, c := range []byte(text) {
+	plain := jsonscan.PlainPrefix(text)
+	dst = append(append(dst, '"'), text[:plain]...)
+	for _, c := range []byte(text[plain:]) {
 		if i := strings.IndexByte("\"\\\b\f\n\r\t", c); i >= 0 {
 			dst = append(dst, '\\', `"\bfnrt`[i])
 		} else if c < ' ' {
@@ -209,31 +231,35 @@ func appendString(dst []byte, text string) []byte {
 }
 
 func sortedKeys[V any](m map[string]V) []string {
-	return slices.Sorted(maps.Keys(m))
+	keys := slices.AppendSeq(make([]string, 0, len(m)), maps.Keys(m))
+	slices.Sort(keys)
+	return keys
 }
 
 // compact removes the white space and the needless escapes of a record. Numbers keep their spelling.
 func compact(text []byte) ([]byte, error) {
 	// Format refuses duplicate names. Looking for them twice would only cost time.
-	decoder := jsontext.NewDecoder(bytes.NewBuffer(text), jsontext.AllowDuplicateNames(true))
+	r := jsonscan.Open(text, true)
+	defer r.Close()
 	for {
-		if _, err := nextToken(decoder); err != nil {
-			return nil, jsonError(decoder, err)
+		_, err := r.ReadToken()
+		if err := checkDepth(r, err); err != nil {
+			return nil, jsonError(&r.Decoder, err)
 		}
-		kind, tokens := decoder.StackIndex(decoder.StackDepth())
+		kind, tokens := r.StackIndex(r.StackDepth())
 		if kind == 0 {
 			break
 		}
 		if kind == '{' && tokens > 2*maxValues {
-			return nil, jsonError(decoder, fmt.Errorf("more than %d properties", maxValues))
+			return nil, jsonError(&r.Decoder, fmt.Errorf("more than %d properties", maxValues))
 		}
 	}
-	if err := expectEnd(decoder); err != nil {
+	if err := expectEnd(r); err != nil {
 		return nil, err
 	}
 	line, err := jsontext.AppendFormat(nil, text)
 	if err != nil {
-		return nil, jsonError(decoder, err)
+		return nil, jsonError(&r.Decoder, err)
 	}
 	return line, nil
 }

@@ -8,6 +8,8 @@ package jsonschema
 import (
 	"fmt"
 
+	"github.com/go-json-experiment/json/jsontext"
+
 	"github.com/zue-log/zue/internal/schema/format"
 )
 
@@ -83,9 +85,5 @@ func (s *schema) Encode(dst, text []byte, message string) ([]byte, error) {
 	if err := validate(s.root, value); err != nil {
 		return nil, err
 	}
-	line, err := compact(text)
-	if err != nil {
-		return nil, err
-	}
-	return append(dst, line...), nil
+	return jsontext.AppendFormat(dst, text, jsontext.AllowDuplicateNames(true)) // the reader has refused them
 }

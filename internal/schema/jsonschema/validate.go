@@ -38,7 +38,7 @@ func validate(root *node, value any) (err error) {
 			panic(cause)
 		}
 	}()
-	e := estimate{budget: budget{maxValidationSteps}}
+	e := estimate{budget: budget{maxValidationSteps}, path: make([]string, 0, 4)}
 	e.visit(root, value, 0)
 	if e.err != nil {
 		return e.err
@@ -107,6 +107,9 @@ func (e *estimate) visit(n *node, value any, chain int) {
 func (e *estimate) errorSteps() int { return 10 + len(e.path) }
 
 func (e *estimate) enter(n *node, name string, value any) {
+	if n == nil {
+		return
+	}
 	tracking := e.tracking
 	e.tracking = false
 	e.path = append(e.path, name)
@@ -116,14 +119,15 @@ func (e *estimate) enter(n *node, name string, value any) {
 }
 
 func (e *estimate) keywords(n *node, value any) {
-	if n.types&typeOf(value) == 0 {
+	types := typeOf(value)
+	if n.types&types == 0 {
 		return
 	}
 	if n.enum != nil || n.unique {
 		e.spend(e.errorSteps() + len(valueKey(value)))
 	}
-	for _, l := range limits {
-		if l.types == typeOf(value) && l.of(n.source) != nil {
+	for i := range limits {
+		if limits[i].types == types && limits[i].of(n.source) != nil {
 			e.spend(e.errorSteps())
 		}
 	}
@@ -141,8 +145,9 @@ func (e *estimate) keywords(n *node, value any) {
 		}
 	case []any:
 		for i := 0; i < len(value) && e.spend(1); i++ {
-			e.enter(n.item(i), strconv.Itoa(i), value[i])
-			e.enter(n.contains, strconv.Itoa(i), value[i])
+			name := strconv.Itoa(i)
+			e.enter(n.item(i), name, value[i])
+			e.enter(n.contains, name, value[i])
 		}
 	case map[string]any:
 		e.object(n, value)
@@ -158,7 +163,9 @@ func (e *estimate) object(n *node, object map[string]any) {
 		if !e.spend(4 + len(name)/64) {
 			return
 		}
-		e.enter(n.propertyNames, name, name)
+		if n.propertyNames != nil { // making the name a value allocates
+			e.enter(n.propertyNames, name, name)
+		}
 		property, covered := n.properties[name]
 		e.enter(property, name, object[name])
 		for _, p := range n.patterns {

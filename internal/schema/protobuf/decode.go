@@ -2,38 +2,27 @@ package protobuf
 
 import (
 	"bytes"
+	"cmp"
+	"encoding/base64"
 	"encoding/binary"
-	"encoding/json"
 	"errors"
 	"fmt"
+	"math"
 	"slices"
+	"strconv"
+	"sync"
 
+	"github.com/go-json-experiment/json/jsontext"
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
-	"google.golang.org/protobuf/types/dynamicpb"
+	"google.golang.org/protobuf/types/known/durationpb"
+	"google.golang.org/protobuf/types/known/fieldmaskpb"
+	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/zue-log/zue/internal/schema/format"
-)
-
-// The cost of a record estimates the bytes of memory that dynamicpb and protojson need for it. Work that takes only
-// time is charged too, so that one limit bounds both.
-const (
-	maxCost       = 64 << 20
-	messageCost   = 512
-	valueCost     = 96
-	visitCost     = 16   // for a field that is looked at, but has no value
-	textCost      = 4    // for a byte of JSON
-	slowFloatCost = 8192 // see isSlowFloat
-)
-
-const anyName = "google.protobuf.Any"
-
-var (
-	errTooCostly = fmt.Errorf("converting the message would take more than %d MiB of memory", maxCost>>20)
-	errTooDeep   = fmt.Errorf("values are nested more than %d deep", format.MaxDepth)
-	errIndexes   = errors.New("the payload does not begin with valid message indexes")
+	"github.com/zue-log/zue/internal/schema/jsonscan"
 )
 
 // Decode implements [format.Schema].
@@ -47,35 +36,32 @@ func (s *schema) Decode(payload []byte, maxBytes int) ([]byte, string, error) {
 	if err != nil {
 		return nil, "", err
 	}
-	check := wireCheck{symbols: s.symbols}
-	if err := check.message(descriptor, data, 1); err != nil {
+	root := s.types.message(descriptor)
+	check := wireCheck{types: s.types}
+	if err := check.message(root, data, 1); err != nil {
 		return nil, "", err
 	}
 	const tooLong = "the record's JSON is longer than %d bytes"
 	if check.nameBytes > maxBytes {
 		return nil, "", fmt.Errorf(tooLong, maxBytes)
 	}
-	message := dynamicpb.NewMessage(descriptor)
-	reader := proto.UnmarshalOptions{Resolver: s.symbols, AllowPartial: true} // protojson checks required fields
-	if err := reader.Unmarshal(data, message); err != nil {
-		return nil, "", libraryError(err)
+	d := decoders.Get().(*decoder)
+	*d = decoder{types: s.types, out: slices.Grow(d.out[:0], check.nameBytes+len(data)*5/4), stack: d.stack[:0]}
+	d.message(root, []occurrence{{value: data}})
+	text, err := d.out, cmp.Or(d.err, d.missing)
+	if max(len(data), len(text)) <= jsonscan.MaxPooledBytes {
+		text = bytes.Clone(text)
+		decoders.Put(d)
 	}
-	writer := protojson.MarshalOptions{Resolver: s.symbols, UseProtoNames: true, EmitDefaultValues: true}
-	text, err := writer.Marshal(message)
-	if err != nil {
-		return nil, "", libraryError(err)
-	}
-	var compact bytes.Buffer // protojson adds spaces that vary between builds
-	if err := json.Compact(&compact, text); err != nil {
+	switch {
+	case err != nil:
 		return nil, "", err
-	}
-	if compact.Len() > maxBytes {
+	case len(text) > maxBytes:
 		return nil, "", fmt.Errorf(tooLong, maxBytes)
+	case descriptor == s.root.Messages().Get(0):
+		return text, "", nil
 	}
-	if descriptor == s.root.Messages().Get(0) {
-		return compact.Bytes(), "", nil
-	}
-	return compact.Bytes(), string(descriptor.FullName()), nil
+	return text, string(descriptor.FullName()), nil
 }
 
 // readIndexes returns the type of a payload, and the rest of the payload. The indexes are the path to the type through
@@ -135,192 +121,365 @@ func displacedMessage(entry protoreflect.MessageDescriptor) protoreflect.Message
 	return nil
 }
 
-// wireCheck reads an encoded message before the library does. It limits depth and cost, and refuses unknown fields,
-// which protojson would drop silently.
-type wireCheck struct {
-	symbols *symbols
-	// isDescriptor is set for a FileDescriptorProto, which may have unknown options and is not converted to JSON.
-	isDescriptor bool
-	cost         int
-	nameBytes    int // the JSON for the fields that are shown even if the payload does not have them
-	anyCount     int // the messages of type Any so far
+// decoder converts a message that has passed [wireCheck] to JSON. That check also bounds the work, so the decoder simply
+// continues after an error.
+type decoder struct {
+	types *types
+	out   []byte
+	stack []occurrence // of the messages that are being converted
+	err   error
+	requiredFields
 }
 
-func (c *wireCheck) message(message protoreflect.MessageDescriptor, data []byte, depth int) error {
-	if depth > format.MaxDepth {
-		return errTooDeep
+var decoders = sync.Pool{New: func() any { return new(decoder) }}
+
+// occurrence is one appearance of a field in a message. A field can occur several times, and in any order: lists are
+// joined, messages are merged, and otherwise the last value counts.
+type occurrence struct {
+	field    *fieldType
+	value    []byte
+	position int // keeps the order of a field's occurrences, because a stable sort is several times as slow
+}
+
+// requiredFields remembers the first required field that is missing. Like Go's library, it ignores those in an Any.
+type requiredFields struct {
+	anyDepth int
+	missing  error
+}
+
+func (r *requiredFields) notSet(f *fieldType) {
+	if r.anyDepth == 0 && r.missing == nil {
+		r.missing = fmt.Errorf("required field %.1000s not set", f.descriptor.FullName())
 	}
-	c.chargeMessage(message)
-	var firstTwo [2][]byte // the key and value of a map entry, or the type and value of an Any
-	holdsAny := map[protowire.Number]bool{}
-	for len(data) > 0 && c.cost <= maxCost {
-		number, wireType, value, size := consumeField(data)
-		if size < 0 {
-			return fmt.Errorf("%s: %w", message.FullName(), libraryError(protowire.ParseError(size)))
+}
+
+func (d *decoder) fail(err error) { d.err = cmp.Or(d.err, err) }
+
+// push splits the parts of a message into fields, which it puts on the stack and returns in the order of the JSON.
+func (d *decoder) push(m *messageType, parts []occurrence) []occurrence {
+	base, sorted := len(d.stack), true
+	for _, part := range parts {
+		for data := part.value; len(data) > 0; {
+			number, _, value, size := consumeField(data)
+			data = data[size:]
+			f := m.field(number)
+			if len(value) == 0 && f.isNumber() {
+				continue // an empty packed list has no cost, so it must not take memory
+			}
+			sorted = sorted && (len(d.stack) == base || d.stack[len(d.stack)-1].field.index <= f.index)
+			d.stack = append(d.stack, occurrence{f, value, len(d.stack)})
 		}
-		data = data[size:]
-		field := c.symbols.field(message, number)
-		if field == nil && c.isDescriptor {
+	}
+	fields := d.stack[base:]
+	if m.hasOneofs && len(fields) > 1 {
+		fields = withoutReplaced(fields)
+	}
+	if !sorted {
+		slices.SortFunc(fields, func(a, b occurrence) int {
+			return cmp.Or(a.field.index-b.field.index, a.position-b.position)
+		})
+	}
+	return fields
+}
+
+// withoutReplaced removes each occurrence that is followed by another field of the same oneof.
+func withoutReplaced(fields []occurrence) []occurrence {
+	last := map[int]*fieldType{} // for each oneof; nil as soon as a second field has been found
+	for i, o := range slices.Backward(fields) {
+		if o.field.oneof == 0 {
 			continue
 		}
-		if field == nil {
-			return fmt.Errorf("%s: the record has field %d, which is not in the schema", message.FullName(), number)
+		if winner, found := last[o.field.oneof]; found && winner != o.field {
+			fields[i].field = nil
 		}
-		before := c.anyCount
-		if err := c.field(field, wireType, value, depth); err != nil {
-			return err
-		}
-		if c.anyCount > before && field.Cardinality() != protoreflect.Repeated {
-			// The library would merge both, and could combine a type and a value that were not checked together.
-			if holdsAny[number] {
-				return fmt.Errorf("%s: contains an Any, and occurs twice", field.FullName())
-			}
-			holdsAny[number] = true
-		}
-		if number <= 2 {
-			firstTwo[number-1] = value
-		}
+		last[o.field.oneof] = fields[i].field
 	}
-	if message.IsMapEntry() && firstTwo[1] == nil {
-		if value := message.Fields().ByNumber(2); value != nil && value.Message() != nil {
-			c.chargeMessage(value.Message()) // a missing value is shown as an empty message
-		}
-	}
-	if c.cost > maxCost {
-		return errTooCostly
-	}
-	if message.FullName() == anyName && !c.isDescriptor {
-		return c.anyValue(string(firstTwo[0]), firstTwo[1], depth)
-	}
-	return nil
+	return slices.DeleteFunc(fields, func(o occurrence) bool { return o.field == nil })
 }
 
-// consumeField is like [protowire.ConsumeField], but also returns the value, without a length or an end marker.
-func consumeField(data []byte) (number protowire.Number, wireType protowire.Type, value []byte, size int) {
-	number, wireType, size = protowire.ConsumeField(data)
-	if size < 0 {
-		return 0, 0, nil, size
+// cutField separates the occurrences of f at the beginning of fields from the rest.
+func cutField(fields []occurrence, f *fieldType) (own, rest []occurrence) {
+	count := 0
+	for count < len(fields) && fields[count].field == f {
+		count++
 	}
-	_, _, tagSize := protowire.ConsumeTag(data)
-	value = data[tagSize:size]
-	switch wireType {
-	case protowire.BytesType:
-		value, _ = protowire.ConsumeBytes(value)
-	case protowire.StartGroupType:
-		value, _ = protowire.ConsumeGroup(number, value)
-	}
-	return number, wireType, value, size
+	return fields[:count], fields[count:]
 }
 
-func (c *wireCheck) chargeMessage(message protoreflect.MessageDescriptor) {
-	if message.IsMapEntry() && message.Fields().Len() == 2 {
-		c.cost += valueCost
-		return
-	}
-	c.cost += messageCost
-	if c.isDescriptor {
-		c.cost += messageCost // linking copies a descriptor
-		return
-	}
-	if wellKnown(message.FullName()) != nil {
-		return
-	}
-	for field := range all(message.Fields()) {
-		c.cost += visitCost
-		if !field.HasPresence() {
-			size := len(field.Name()) + len(`"":0,`)
-			if field.Enum() != nil && !field.IsList() {
-				size += len(field.Enum().Values().Get(0).Name())
-			}
-			c.nameBytes += len(field.Name()) + len(`"":0,`)
-			c.cost += visitCost + textCost*size
-		}
-	}
-}
-
-func (c *wireCheck) anyValue(url string, value []byte, depth int) error {
-	c.anyCount++
-	if url == "" && len(value) == 0 {
+// lastValue returns the value of a scalar. It is empty, which stands for zero, if the field does not occur.
+func lastValue(own []occurrence) []byte {
+	if len(own) == 0 {
 		return nil
 	}
-	content, err := c.symbols.FindMessageByURL(url)
-	if err != nil {
-		return fmt.Errorf("an Any has the type %.300q, which is not in the schema or its imports", url)
-	}
-	return c.message(content.Descriptor(), value, depth+1)
+	return own[len(own)-1].value
 }
 
-func (c *wireCheck) field(field protoreflect.FieldDescriptor, actual protowire.Type, value []byte, depth int) error {
-	expected := wireTypeOf(field)
-	isNumber := expected != protowire.BytesType && expected != protowire.StartGroupType
-	isPacked := isNumber && field.IsList() && actual == protowire.BytesType
-	if actual != expected && !isPacked {
-		return fmt.Errorf("%s: the record has wire type %d, which does not match the type %s",
-			field.FullName(), actual, typeName(field))
+// finish ends an object or an array, in which each item was followed by a comma.
+func (d *decoder) finish(bracket byte) {
+	if last := len(d.out) - 1; d.out[last] == ',' {
+		d.out = d.out[:last]
 	}
-	c.cost += oneofCost(field)
-	if field.HasPresence() || field.IsExtension() {
-		c.cost += textCost * len(field.TextName())
+	d.out = append(d.out, bracket)
+}
+
+func (d *decoder) message(m *messageType, parts []occurrence) {
+	if m.form == formText {
+		d.text(m, parts)
+		return
 	}
+	base := len(d.stack)
+	fields := d.push(m, parts)
+	switch m.form {
+	case formObject:
+		d.out = append(d.out, '{')
+		d.members(m, fields)
+	case formAny:
+		url, value := cutField(fields, m.fields[0])
+		d.anyValue(m, lastValue(url), lastValue(value))
+	case formField:
+		d.field(m.fields[0], fields)
+	case formValue:
+		d.freeValue(fields)
+	}
+	d.stack = d.stack[:base]
+}
+
+// members writes the fields of a message, and ends its object.
+func (d *decoder) members(m *messageType, fields []occurrence) {
+	declared := m.descriptor.Fields().Len()
+	for i := 0; i < declared || len(fields) > 0; i++ {
+		if i >= declared {
+			i = fields[0].field.index // the cost of a message does not include its absent extensions
+		}
+		f := m.fields[i]
+		var own []occurrence
+		own, fields = cutField(fields, f)
+		if len(own) == 0 && f.hasPresence {
+			if f.isRequired {
+				d.notSet(f)
+			}
+			continue
+		}
+		d.out = append(d.out, f.key...)
+		d.field(f, own)
+		d.out = append(d.out, ',')
+	}
+	d.finish('}')
+}
+
+func (d *decoder) field(f *fieldType, own []occurrence) {
 	switch {
-	case isNumber:
-		return c.numbers(field, value)
-	case expected == protowire.StartGroupType:
-		c.cost += textCost * len(value) // each enclosing group has to search these bytes for its end
-		return c.message(field.Message(), value, depth+1)
-	case field.Message() != nil:
-		return c.message(field.Message(), value, depth+1)
-	case field.Kind() == protoreflect.BytesKind:
-		c.cost += valueCost + textCost*len(value)*4/3
+	case f.isMap:
+		d.entries(d.types.content(f), own)
+	case f.isList:
+		d.list(f, own)
+	case f.isMessage():
+		d.message(d.types.content(f), own)
 	default:
-		c.cost += valueCost + textCost*len(value)
-		for _, b := range value {
-			if b < ' ' || b == '"' || b == '\\' {
-				c.cost += textCost * len("u0000")
+		d.scalar(f, lastValue(own))
+	}
+}
+
+func (d *decoder) list(f *fieldType, own []occurrence) {
+	d.out = append(d.out, '[')
+	for i, item := range own {
+		switch {
+		case f.isNumber():
+			for data := item.value; len(data) > 0; {
+				size := d.scalar(f, data)
+				data = data[size:]
+				d.out = append(d.out, ',')
 			}
+			continue
+		case f.isMessage():
+			d.message(d.types.content(f), own[i:i+1])
+		default:
+			d.scalar(f, item.value)
 		}
+		d.out = append(d.out, ',')
 	}
-	return nil
+	d.finish(']')
 }
 
-// numbers charges for one number, or for a packed list.
-func (c *wireCheck) numbers(field protoreflect.FieldDescriptor, data []byte) error {
-	wireType := wireTypeOf(field)
-	for len(data) > 0 && c.cost <= maxCost {
-		size := protowire.ConsumeFieldValue(field.Number(), wireType, data)
-		if size < 0 {
-			return fmt.Errorf("%s: %w", field.FullName(), libraryError(protowire.ParseError(size)))
-		}
-		c.cost += valueCost
-		if field.Enum() != nil {
-			number, _ := protowire.ConsumeVarint(data)
-			if value := field.Enum().Values().ByNumber(protoreflect.EnumNumber(number)); value != nil {
-				c.cost += textCost * len(value.Name())
-			}
-		}
-		data = data[size:]
+// entries writes a map, sorted by key. Of several entries with the same key, the last one counts.
+func (d *decoder) entries(entry *messageType, own []occurrence) {
+	type keyed struct {
+		key   mapKey
+		index int
 	}
-	return nil
+	keyField, valueField := entry.fields[0], entry.fields[1]
+	base := len(d.stack)
+	order := make([]keyed, len(own))
+	for i := range own {
+		key, _ := cutField(d.push(entry, own[i:i+1]), keyField)
+		order[i].index = i
+		if keyField.isNumber() {
+			order[i].key.integer, _ = readNumber(keyField, lastValue(key))
+		} else {
+			order[i].key.text = string(lastValue(key))
+		}
+		d.stack = d.stack[:base]
+	}
+	slices.SortFunc(order, func(a, b keyed) int {
+		return cmp.Or(keyField.compareKeys(a.key, b.key), b.index-a.index)
+	})
+	d.out = append(d.out, '{')
+	for _, p := range slices.CompactFunc(order, func(a, b keyed) bool { return a.key == b.key }) {
+		key, value := cutField(d.push(entry, own[p.index:p.index+1]), keyField)
+		start := len(d.out)
+		d.scalar(keyField, lastValue(key))
+		if d.out[start] != '"' {
+			d.out = append(slices.Insert(d.out, start, '"'), '"')
+		}
+		d.out = append(d.out, ':')
+		d.field(valueField, value)
+		d.out = append(d.out, ',')
+		d.stack = d.stack[:base]
+	}
+	d.finish('}')
 }
 
-// oneofCost is the cost of clearing the other fields of a field's oneof.
-func oneofCost(field protoreflect.FieldDescriptor) int {
-	if oneof := field.ContainingOneof(); oneof != nil {
-		return visitCost * oneof.Fields().Len()
+func (d *decoder) anyValue(m *messageType, url, value []byte) {
+	d.out = append(d.out, '{')
+	if len(url) == 0 {
+		d.finish('}')
+		return
 	}
-	return 0
+	content, _ := d.types.byURL(string(url)) // wireCheck has found it
+	d.out = append(d.out, `"@type":`...)
+	d.scalar(m.fields[0], url)
+	d.out = append(d.out, ',')
+	d.anyDepth++
+	parts := []occurrence{{value: value}}
+	if content.form == formObject {
+		d.members(content, d.push(content, parts))
+	} else {
+		d.out = append(d.out, `"value":`...)
+		d.message(content, parts)
+		d.finish('}')
+	}
+	d.anyDepth--
 }
 
-func wireTypeOf(field protoreflect.FieldDescriptor) protowire.Type {
-	switch encoding(field) {
-	case protoreflect.Int64Kind, protoreflect.Sint64Kind:
-		return protowire.VarintType
-	case protoreflect.Fixed32Kind, protoreflect.FloatKind:
-		return protowire.Fixed32Type
-	case protoreflect.Fixed64Kind, protoreflect.DoubleKind:
-		return protowire.Fixed64Type
-	case protoreflect.GroupKind:
-		return protowire.StartGroupType
+// freeValue writes a google.protobuf.Value.
+func (d *decoder) freeValue(fields []occurrence) {
+	if len(fields) == 0 {
+		d.fail(errors.New("google.protobuf.Value: none of the oneof fields is set"))
+		return
 	}
-	return protowire.BytesType
+	f := fields[0].field
+	if f.kind == protoreflect.DoubleKind {
+		bits, _ := readNumber(f, lastValue(fields))
+		if number := math.Float64frombits(bits); math.IsNaN(number) || math.IsInf(number, 0) {
+			d.fail(fmt.Errorf("%s: invalid %v value", f.descriptor.FullName(), number))
+		}
+	}
+	d.field(f, fields)
+}
+
+// newTextMessage returns an empty message of a type that has [formText].
+func newTextMessage(m *messageType) proto.Message {
+	switch m.descriptor.Name() {
+	case "Timestamp":
+		return new(timestamppb.Timestamp)
+	case "Duration":
+		return new(durationpb.Duration)
+	}
+	return new(fieldmaskpb.FieldMask)
+}
+
+func (d *decoder) text(m *messageType, parts []occurrence) {
+	message := newTextMessage(m)
+	for _, part := range parts {
+		_ = proto.UnmarshalOptions{Merge: true}.Unmarshal(part.value, message) // wireCheck has read the part
+	}
+	out, err := protojson.MarshalOptions{AllowPartial: true}.MarshalAppend(d.out, message)
+	if err != nil {
+		d.fail(libraryError(err))
+		return
+	}
+	d.out = out
+}
+
+// readNumber is like consumeNumber, but decodes an integer, and extends its sign to 64 bits.
+func readNumber(f *fieldType, data []byte) (uint64, int) {
+	number, size := consumeNumber(f.wireType, data)
+	switch f.kind {
+	case protoreflect.BoolKind:
+		number = min(number, 1)
+	case protoreflect.Int32Kind, protoreflect.Sfixed32Kind, protoreflect.EnumKind:
+		number = uint64(int32(number))
+	case protoreflect.Uint32Kind:
+		number = uint64(uint32(number))
+	case protoreflect.Sint32Kind:
+		number = uint64(protowire.DecodeZigZag(number & math.MaxUint32))
+	case protoreflect.Sint64Kind:
+		number = uint64(protowire.DecodeZigZag(number))
+	}
+	return number, size
+}
+
+// scalar writes the first value in data, and returns its size.
+func (d *decoder) scalar(f *fieldType, data []byte) int {
+	switch f.kind {
+	case protoreflect.StringKind:
+		var err error
+		d.out, err = jsontext.AppendQuote(d.out, data)
+		if err != nil {
+			d.fail(invalidUTF8(f))
+		}
+		return len(data)
+	case protoreflect.BytesKind:
+		d.out = append(base64.StdEncoding.AppendEncode(append(d.out, '"'), data), '"')
+		return len(data)
+	}
+	number, size := readNumber(f, data)
+	d.out = appendNumber(d.out, f, number)
+	return size
+}
+
+func appendNumber(dst []byte, f *fieldType, number uint64) []byte {
+	switch f.kind {
+	case protoreflect.BoolKind:
+		return strconv.AppendBool(dst, number != 0)
+	case protoreflect.FloatKind:
+		return appendFloat(dst, float64(math.Float32frombits(uint32(number))), 32)
+	case protoreflect.DoubleKind:
+		return appendFloat(dst, math.Float64frombits(number), 64)
+	case protoreflect.Int64Kind, protoreflect.Sint64Kind, protoreflect.Sfixed64Kind:
+		return append(strconv.AppendInt(append(dst, '"'), int64(number), 10), '"')
+	case protoreflect.Uint64Kind, protoreflect.Fixed64Kind:
+		return append(strconv.AppendUint(append(dst, '"'), number, 10), '"')
+	case protoreflect.EnumKind:
+		if f.isNull() {
+			return append(dst, "null"...)
+		}
+		if value := f.descriptor.Enum().Values().ByNumber(protoreflect.EnumNumber(number)); value != nil {
+			return append(append(append(dst, '"'), value.Name()...), '"')
+		}
+	}
+	return strconv.AppendInt(dst, int64(number), 10)
+}
+
+// appendFloat spells a number as JavaScript does, with an exponent only below 1e-6 and from 1e21.
+func appendFloat(dst []byte, number float64, bits int) []byte {
+	low, high := 1e-6, 1e21
+	if bits == 32 {
+		low, high = float64(float32(low)), float64(float32(high))
+	}
+	switch size := math.Abs(number); {
+	case math.IsNaN(number):
+		return append(dst, `"NaN"`...)
+	case math.IsInf(number, 1):
+		return append(dst, `"Infinity"`...)
+	case math.IsInf(number, -1):
+		return append(dst, `"-Infinity"`...)
+	case size == 0 || size >= low && size < high:
+		return strconv.AppendFloat(dst, number, 'f', -1, bits)
+	}
+	dst = strconv.AppendFloat(dst, number, 'e', -1, bits)
+	if end := len(dst); string(dst[end-4:end-1]) == "e-0" {
+		return append(dst[:end-2], dst[end-1])
+	}
+	return dst
 }

@@ -64,3 +64,14 @@ func TestRecordLimits(t *testing.T) {
 	_, err = mustParse(t, recordSchema).Encode(nil, []byte(`{"lists":{"d":[`+strings.Repeat("1e-300,", 10_000)), "")
 	require.ErrorIs(t, err, errTooCostly)
 }
+
+func TestEmptyListsTakeNoMemory(t *testing.T) {
+	s := mustParse(t, proto3+"message A { repeated int32 n = 1; }")
+	payload := []byte("\x00" + strings.Repeat(delimited(1, ""), 100_000))
+	allocations := testing.AllocsPerRun(1, func() {
+		text, _, err := s.Decode(payload, 100)
+		assert.NoError(t, err)
+		assert.Equal(t, `{"n":[]}`, string(text))
+	})
+	assert.Less(t, allocations, 10.0)
+}

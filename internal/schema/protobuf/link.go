@@ -307,10 +307,10 @@ func repairEnum(enum *pb.EnumDescriptorProto, startsAtZero bool) {
 	enum.Value[0], enum.Value[zero] = enum.Value[zero], enum.Value[0]
 }
 
-// checkMessages refuses the valid messages that dynamicpb and protojson cannot handle.
+// checkMessages refuses the valid messages whose records cannot be converted.
 func checkMessages(parent container) error {
 	for message := range all(parent.Messages()) {
-		// protojson recognizes a well-known type by its name, and panics if the fields are not the expected ones.
+		// The conversion recognizes a well-known type by its name, and relies on its fields.
 		if original := wellKnown(message.FullName()); original != nil && shape(original) != shape(message) {
 			return fmt.Errorf("%s: must have the same fields as the built-in type of that name", message.FullName())
 		}

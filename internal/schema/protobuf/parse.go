@@ -116,8 +116,8 @@ func (c *compiler) descriptorToText(path string, data []byte) (string, error) {
 	for range 2 {
 		f.proto = &pb.FileDescriptorProto{}
 		f.work = 0
-		check := wireCheck{symbols: f.symbols, isDescriptor: true}
-		if err := check.message(f.proto.ProtoReflect().Descriptor(), data, 1); err != nil {
+		check := wireCheck{types: &types{symbols: f.symbols}, isDescriptor: true}
+		if err := check.message(check.types.message(f.proto.ProtoReflect().Descriptor()), data, 1); err != nil {
 			return "", err
 		}
 		options := proto.UnmarshalOptions{Resolver: f.symbols, DiscardUnknown: true, AllowPartial: true}

@@ -4,6 +4,9 @@
 // A file is parsed by protocompile and validated by protodesc. The package resolves names itself, because the linker of
 // protocompile refuses files that Confluent accepts, and takes exponential time for some public imports. A file that
 // arrives as a descriptor is first printed as text, so that both forms take the same path.
+//
+// Records are converted directly between JSON and the wire format, because a dynamicpb message for each record would
+// make that several times as slow. TestAgainstLibrary compares the results with those of protojson.
 package protobuf
 
 import (
@@ -26,6 +29,7 @@ type schema struct {
 	normalized string
 	root       protoreflect.FileDescriptor
 	symbols    *symbols
+	types      *types
 	exported   []protoreflect.MessageDescriptor // the top-level messages of root and of its public imports
 }
 
@@ -48,7 +52,7 @@ func Parse(source format.Source) (format.Schema, error) {
 	}
 	return &schema{
 		canonical: canonical, normalized: normalized,
-		root: root.linked, symbols: root.symbols, exported: root.exportedMessages(),
+		root: root.linked, symbols: root.symbols, types: &types{symbols: root.symbols}, exported: root.exportedMessages(),
 	}, nil
 }
 
