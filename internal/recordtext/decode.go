@@ -9,6 +9,7 @@ import (
 	"reflect"
 	"regexp"
 	"strconv"
+	"sync"
 	"unicode/utf8"
 
 	"github.com/go-json-experiment/json"
@@ -120,7 +121,7 @@ var strictBase64 = base64.StdEncoding.Strict()
 
 // UnmarshalText implements encoding.TextUnmarshaler.
 func (b *base64Text) UnmarshalText(text []byte) (err error) {
-	if bytes.ContainsAny(text, "\r\n") { // even the strict decoder skips them
+	if hasLineBreak(text) { // even the strict decoder skips them
 		return errors.New("base64 must not have line breaks")
 	}
 	*b, err = strictBase64.AppendDecode([]byte{}, text)
@@ -131,7 +132,9 @@ func (b *base64Text) UnmarshalText(text []byte) (err error) {
 type Integer int64
 
 // shortNumber matches the numbers for which exact arithmetic is cheap, unlike for 1e999999.
-var shortNumber = regexp.MustCompile(`^-?\d{1,40}(\.\d{1,40})?([eE][+-]?\d{1,3})?$`)
+var shortNumber = sync.OnceValue(func() *regexp.Regexp {
+	return regexp.MustCompile(`^-?\d{1,40}(\.\d{1,40})?([eE][+-]?\d{1,3})?$`)
+})
 
 // UnmarshalJSON implements json.Unmarshaler. It also accepts whole numbers written like 5.0 or 5e3.
 func (n *Integer) UnmarshalJSON(text []byte) error {
@@ -142,7 +145,7 @@ func (n *Integer) UnmarshalJSON(text []byte) error {
 		*n = Integer(whole)
 		return nil
 	}
-	if shortNumber.Match(text) { // excludes numbers such as 1e999999, which are expensive to expand
+	if shortNumber().Match(text) { // excludes numbers such as 1e999999, which are expensive to expand
 		exact, _ := new(big.Rat).SetString(string(text)) // the pattern has checked the syntax
 		if exact.IsInt() && exact.Num().IsInt64() {
 			*n = Integer(exact.Num().Int64())
@@ -156,7 +159,24 @@ func (n *Integer) UnmarshalJSON(text []byte) error {
 // cannot store such a time, because its timestamp is in milliseconds.
 const SubMillisecondPattern = `[.,][0-9]{3}0*[1-9]`
 
-var subMillisecond = regexp.MustCompile(SubMillisecondPattern)
+// hasSubMilliseconds reports whether text matches [SubMillisecondPattern]. The regular expression would take a
+// fifth of the time for a record, and the parsed time has only nine decimals.
+func hasSubMilliseconds(text []byte) bool {
+	decimals := 0
+	inFraction := false
+	for _, c := range text {
+		if c < '0' || c > '9' {
+			decimals = 0
+			inFraction = c == '.' || c == ','
+			continue
+		}
+		decimals++
+		if inFraction && decimals > 3 && c != '0' {
+			return true
+		}
+	}
+	return false
+}
 
 // parseTimestamp converts the "timestamp" of a JSON record (an RFC 3339 string, a number or null) to Unix milliseconds.
 // If the member is missing, it returns nowMillis. For null, it returns Kafka's "no timestamp", -1.
@@ -174,11 +194,12 @@ func parseTimestamp(raw jsontext.Value, nowMillis int64) (int64, error) {
 		}
 		return int64(ms), nil
 	}
-	t, err := units.ParseInstant(string(bytesOf(raw)), nil)
+	text := bytesOf(raw)
+	t, err := units.ParseInstant(string(text), nil)
 	switch {
 	case err != nil:
 		return 0, fmt.Errorf(`"timestamp":%.50s: %w`, raw, err)
-	case subMillisecond.Match(bytesOf(raw)):
+	case hasSubMilliseconds(text):
 		return 0, fmt.Errorf(`"timestamp":%.50s: a record stores only milliseconds, so write at most three decimals`,
 			raw)
 	case t.UnixMilli() == noTimestamp:
@@ -199,6 +220,16 @@ func bytesOf(raw jsontext.Value) []byte {
 	case bytes.IndexByte(raw, '\\') < 0:
 		return raw[1 : len(raw)-1]
 	}
-	content, _ := jsontext.AppendUnquote(make([]byte, 0, len(raw)), raw) // Decode has checked the string
+	// jsontext.AppendUnquote would validate the string again, which takes three times as long.
+	content := make([]byte, 0, len(raw))
+	for i := 1; i < len(raw)-1; i++ {
+		if raw[i] != '\\' {
+			content = append(content, raw[i])
+			continue
+		}
+		r, size := parseEscape(raw[i:])
+		content = utf8.AppendRune(content, r)
+		i += size - 1
+	}
 	return content
 }

@@ -47,7 +47,7 @@ func (r *Record) Readable() *batch.Record {
 
 // appendMembers appends members such as "value_decoded", each after a comma. part is "key" or "value".
 func (d *Decoded) appendMembers(dst []byte, part string, spill Spill) []byte {
-	dst = strconv.AppendInt(append(dst, `,"`+part+`_schema_id":`...), int64(d.SchemaID), 10)
+	dst = strconv.AppendInt(appendName(dst, part, "_schema_id"), int64(d.SchemaID), 10)
 	var checksum string
 	err := d.Err
 	if err == nil && !d.Truncated {
@@ -64,6 +64,13 @@ func (d *Decoded) appendMembers(dst []byte, part string, spill Spill) []byte {
 	if d.Truncated {
 		return appendMember(append(dst, ','), part+"_decoded_prefix", d.JSON, spill)
 	}
-	dst = appendChunks(append(dst, `,"`+part+`_decoded":`...), d.JSON, appendWithoutLineBreaks, spill)
-	return appendMember(append(dst, ','), part+"_decoded_checksum", []byte(checksum), spill)
+	dst = appendChunks(appendName(dst, part, "_decoded"), d.JSON, appendWithoutLineBreaks, spill)
+	dst = append(appendName(dst, part, "_decoded_checksum"), '"')
+	return append(append(dst, checksum...), '"')
+}
+
+// appendName appends a comma and the name of a member, such as ,"value_decoded": for the part "value".
+func appendName(dst []byte, part, suffix string) []byte {
+	dst = append(append(dst, `,"`...), part...)
+	return append(append(dst, suffix...), `":`...)
 }

@@ -4,6 +4,7 @@ package recordtext
 
 import (
 	"encoding/base64"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"math"
@@ -57,13 +58,13 @@ func AppendMembers(dst []byte, r *Record, values ValueFormat, spill Spill) []byt
 	dst = strconv.AppendInt(append(dst, `,"partition":`...), int64(r.Partition), 10)
 	dst = strconv.AppendUint(append(dst, `,"offset":`...), r.Offset, 10)
 	dst = append(dst, `,"timestamp":`...)
-	switch t := time.UnixMilli(r.Timestamp).UTC(); {
+	switch {
 	case r.Timestamp == noTimestamp:
 		dst = append(dst, "null"...)
-	case t.Year() < 0 || t.Year() > 9999: // RFC 3339 has no such years
+	case !fitsRFC3339(r.Timestamp):
 		dst = strconv.AppendInt(dst, r.Timestamp, 10)
 	default:
-		dst = append(t.AppendFormat(append(dst, '"'), TimeLayout), '"')
+		dst = append(appendTime(append(dst, '"'), r.Timestamp), '"')
 	}
 	dst = appendPair(append(dst, ','), r.Key, r.Value, values, spill)
 	if r.DecodedKey != nil {
@@ -80,6 +81,18 @@ func AppendMembers(dst []byte, r *Record, values ValueFormat, spill Spill) []byt
 		dst = append(appendPair(append(dst, '{'), h.Key, h.Value, TextValues, spill), '}')
 	}
 	return append(dst, ']')
+}
+
+// fitsRFC3339 reports whether a time in Unix milliseconds is in the years 0 to 9999.
+func fitsRFC3339(ms int64) bool { return ms >= -62_167_219_200_000 && ms < 253_402_300_800_000 }
+
+// appendTime appends a time in Unix milliseconds as UTC in the [TimeLayout]. It inserts the milliseconds itself,
+// because package time formats plain RFC 3339 several times as fast as any other layout.
+func appendTime(dst []byte, ms int64) []byte {
+	t := time.UnixMilli(ms).UTC()
+	dst = t.AppendFormat(dst, time.RFC3339)
+	n := t.Nanosecond() / 1e6
+	return append(dst[:len(dst)-len("Z")], '.', byte('0'+n/100), byte('0'+n/10%10), byte('0'+n%10), 'Z')
 }
 
 // appendPair appends the JSON members for the key and the value of a record or a header.
@@ -124,33 +137,43 @@ func appendMember(dst []byte, name string, value []byte, spill Spill) []byte {
 // appendChunks encodes value in chunks, and appends them to dst. After each chunk, the optional callback spill may
 // flush dst to the output. If the output is broken, the remaining chunks are skipped.
 func appendChunks(dst, value []byte, encode func(dst, chunk []byte) []byte, spill Spill) []byte {
-	for chunk := range slices.Chunk(value, chunkBytes) {
-		var failed bool
-		if dst, failed = spill.call(encode(dst, chunk)); failed {
-			break
-		}
+	for failed := false; len(value) > 0 && !failed; {
+		n := min(len(value), chunkBytes)
+		dst, failed = spill.call(encode(dst, value[:n]))
+		value = value[n:]
 	}
 	return dst
 }
 
-// appendEscaped appends text with the escapes that a JSON string requires, without the quotes.
-func appendEscaped(dst, text []byte) []byte {
+// escapes has the text for each byte in a JSON string, in the first bytes of a little-endian number. The last byte of
+// the number is the length of the text.
+var escapes = func() (table [256]uint64) {
 	const hex = "0123456789abcdef"
-	start := 0
-	for i, c := range text {
-		if c >= ' ' && c != '"' && c != '\\' {
-			continue
-		}
-		dst = append(dst, text[start:i]...)
-		start = i + 1
+	for c := range table {
+		text := [8]byte{byte(c), 7: 1}
 		// Five characters have a short escape, such as \n. The other control characters are written as \u00XX.
-		if k := strings.IndexByte("\"\\\n\r\t", c); k >= 0 {
-			dst = append(dst, '\\', `"\nrt`[k])
-		} else {
-			dst = append(dst, '\\', 'u', '0', '0', hex[c>>4], hex[c&0xf])
+		if k := strings.IndexByte("\"\\\n\r\t", byte(c)); k >= 0 {
+			text = [8]byte{'\\', `"\nrt`[k], 7: 2}
+		} else if c < ' ' {
+			text = [8]byte{'\\', 'u', '0', '0', hex[c>>4], hex[c&0xf], 7: 6}
 		}
+		table[c] = binary.LittleEndian.Uint64(text[:])
 	}
-	return append(dst, text[start:]...)
+	return table
+}()
+
+// appendEscaped appends text with the escapes that a JSON string requires, without the quotes. It treats all bytes
+// alike, because a branch would be mispredicted at most quotes of a value that is itself JSON.
+func appendEscaped(dst, text []byte) []byte {
+	const longestEscape, entryBytes = len(`\u0000`), 8
+	end := len(dst)
+	dst = slices.Grow(dst, longestEscape*len(text)+entryBytes)
+	for _, c := range text {
+		entry := escapes[c]
+		binary.LittleEndian.PutUint64(dst[end:end+entryBytes], entry)
+		end += int(entry >> 56)
+	}
+	return dst[:end]
 }
 
 // pair is the key and the value of a record or a header in JSON.
@@ -170,12 +193,18 @@ type Object struct {
 	// ValueExact is the text of a JSON Value with its original white space. It is present only if embedding the value
 	// in one line has removed some white space.
 	ValueExact *string        `json:"value_exact"`
-	Topic      jsontext.Value `json:"topic"`
+	Topic      ignored        `json:"topic"`
 	Partition  *Integer       `json:"partition"`
-	Offset     jsontext.Value `json:"offset"`
+	Offset     ignored        `json:"offset"`
 	Timestamp  jsontext.Value `json:"timestamp"`
 	Headers    []pair         `json:"headers"`
 }
+
+// ignored is a member that may have any value.
+type ignored struct{}
+
+// UnmarshalJSON implements json.Unmarshaler.
+func (*ignored) UnmarshalJSON([]byte) error { return nil }
 
 // ParseJSON parses a line such as {"key":"k","value":"v"} into a record, which shares no memory with the line. A record
 // without a timestamp gets nowMillis. Keys and values are encoded with their schemas, if they have any.

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"strconv"
 	"strings"
-	"time"
 )
 
 // Template is a parsed format string for printing records, such as "%k %v\n". Each element appends one literal or
@@ -22,9 +21,7 @@ var placeholders = map[byte]func(dst []byte, r *Record) []byte{
 	't': func(dst []byte, r *Record) []byte { return append(dst, r.Topic...) },
 	'p': func(dst []byte, r *Record) []byte { return strconv.AppendInt(dst, int64(r.Partition), 10) },
 	'o': func(dst []byte, r *Record) []byte { return strconv.AppendUint(dst, r.Offset, 10) },
-	'd': func(dst []byte, r *Record) []byte {
-		return time.UnixMilli(r.Timestamp).UTC().AppendFormat(dst, TimeLayout)
-	},
+	'd': func(dst []byte, r *Record) []byte { return appendTime(dst, r.Timestamp) },
 	'T': func(dst []byte, r *Record) []byte { return strconv.AppendInt(dst, r.Timestamp, 10) },
 	'k': func(dst []byte, r *Record) []byte { return append(dst, r.DecodedKey.Or(r.Key)...) },
 	'v': appendValue,

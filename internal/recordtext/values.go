@@ -2,6 +2,7 @@ package recordtext
 
 import (
 	"bytes"
+	"fmt"
 
 	"github.com/go-json-experiment/json/jsontext"
 )
@@ -42,13 +43,19 @@ func tooDeep(value []byte) bool {
 	if bytes.Count(value, []byte("["))+bytes.Count(value, []byte("{")) <= maxEmbeddedDepth {
 		return false
 	}
-	decoder := jsontext.NewDecoder(bytes.NewBuffer(value), jsontext.AllowDuplicateNames(true))
+	return checkTokens(value, jsontext.AllowDuplicateNames(true)) != nil
+}
+
+// checkTokens returns the first mistake in the JSON value with which text begins. That includes a nesting of more than
+// maxEmbeddedDepth.
+func checkTokens(text []byte, options ...jsontext.Options) error {
+	decoder := jsontext.NewDecoder(bytes.NewBuffer(text), options...)
 	for decoder.StackDepth() <= maxEmbeddedDepth {
-		if _, err := decoder.ReadToken(); err != nil {
-			return false // the end of the value
+		if _, err := decoder.ReadToken(); err != nil || decoder.StackDepth() == 0 {
+			return err
 		}
 	}
-	return true
+	return fmt.Errorf("the decoded JSON is nested more than %d levels deep", maxEmbeddedDepth)
 }
 
 // appendValueMembers appends a record's value as a JSON member. If the value is embedded as raw JSON and loses white
@@ -60,19 +67,24 @@ func appendValueMembers(dst, value []byte, format ValueFormat, spill Spill) []by
 	}
 	trimmed := bytes.TrimSpace(value)
 	dst = appendChunks(append(dst, `"value":`...), trimmed, appendWithoutLineBreaks, spill)
-	lostWhiteSpace := len(trimmed) < len(value) || bytes.ContainsAny(value, "\r\n")
+	lostWhiteSpace := len(trimmed) < len(value) || hasLineBreak(value)
 	if lostWhiteSpace {
 		dst = appendMember(append(dst, ','), "value_exact", value, spill)
 	}
 	return dst
 }
 
+// hasLineBreak is much faster than bytes.ContainsAny, which examines one byte at a time.
+func hasLineBreak(text []byte) bool {
+	return bytes.IndexByte(text, '\n') >= 0 || bytes.IndexByte(text, '\r') >= 0
+}
+
 // appendWithoutLineBreaks appends JSON text without its line breaks, to keep a record on one line. This is safe because
 // valid JSON has line breaks only between tokens.
 func appendWithoutLineBreaks(dst, text []byte) []byte {
-	for _, c := range text {
-		if c != '\r' && c != '\n' {
-			dst = append(dst, c)
+	for line := range bytes.SplitSeq(text, []byte("\n")) {
+		for part := range bytes.SplitSeq(line, []byte("\r")) {
+			dst = append(dst, part...)
 		}
 	}
 	return dst
