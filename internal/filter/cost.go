@@ -189,9 +189,14 @@ func (b *budget) spendOnFloat(text string) {
 		b.spend(slowFloatCost, 0)
 		return
 	}
-	if at := strings.IndexAny(text, "eE"); at >= 0 && len(strings.TrimLeft(text[at+1:], "+-")) > 2 {
+	if at := exponentIndex(text); at >= 0 && len(strings.TrimLeft(text[at+1:], "+-")) > 2 {
 		b.spend(slowFloatCost, 0)
 	}
+}
+
+// exponentIndex returns the index of the e or E in a number, or -1.
+func exponentIndex(number string) int {
+	return strings.IndexFunc(number, func(r rune) bool { return r == 'e' || r == 'E' })
 }
 
 // contains replaces CEL's function of that name. In the worst case, it compares the substring at each position.

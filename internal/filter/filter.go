@@ -85,10 +85,10 @@ type Filter struct {
 	// Steps is the work for the last record, in the unit of the limit in docs/reference/filters.md.
 	Steps int
 
-	program            interpreter.InterpretableV2
-	usesKey, usesValue bool
-	memory             int
-	current            evaluation
+	program    interpreter.InterpretableV2
+	key, value *field // nil: the expression does not use the variable
+	memory     int
+	current    evaluation
 }
 
 // Compile compiles an expression. An error is one line with the position and the cause of the first mistake.
@@ -115,11 +115,8 @@ func Compile(text string) (*Filter, error) {
 	}
 
 	f := &Filter{}
-	ast.PostOrderVisit(tree.Expr(), ast.NewExprVisitor(func(e ast.Expr) {
-		name := strings.TrimPrefix(e.AsIdent(), ".") // in CEL, ".key" is the global variable key
-		f.usesKey = f.usesKey || name == "key"
-		f.usesValue = f.usesValue || name == "value"
-	}))
+	f.key = fieldsOf(tree, "key", &f.current)
+	f.value = fieldsOf(tree, "value", &f.current)
 	charges, err := insertCharges(tree, &f.current.budget)
 	if err != nil {
 		return nil, err
@@ -201,10 +198,10 @@ func oneLine(message string) string {
 }
 
 // UsesKey reports whether the caller must decode keys for [Filter.Matches]. f may be nil.
-func (f *Filter) UsesKey() bool { return f != nil && f.usesKey }
+func (f *Filter) UsesKey() bool { return f != nil && f.key != nil }
 
 // UsesValue reports whether the caller must decode values for [Filter.Matches]. f may be nil.
-func (f *Filter) UsesValue() bool { return f != nil && f.usesValue }
+func (f *Filter) UsesValue() bool { return f != nil && f.value != nil }
 
 // Memory returns an estimate of the bytes that f occupies between evaluations.
 func (f *Filter) Memory() int { return f.memory }
@@ -216,8 +213,12 @@ func (f *Filter) Memory() int { return f.memory }
 // meter may be nil. Otherwise, the caller should release the memory that Matches has taken from it.
 func (f *Filter) Matches(r *recordtext.Record, meter Meter) (bool, error) {
 	e := &f.current
-	*e = evaluation{record: r, budget: budget{meter: meter}}
-	defer func() { *e = evaluation{} }() // so that a waiting stream does not keep the parsed record
+	*e = evaluation{record: r, keyField: f.key, valueField: f.value, budget: budget{meter: meter}}
+	defer func() { // a waiting stream must not keep the record in memory
+		*e = evaluation{}
+		f.key.forget()
+		f.value.forget()
+	}()
 	matches, failure := e.run(f.program)
 	f.Steps = min(e.cost, maxCost)
 	if e.aborted != nil {

@@ -102,6 +102,22 @@ func TestKeysAndValues(t *testing.T) {
 	requireTrue(t, `key == 42 && value == "a"`, r)
 }
 
+// A filter keeps the selected fields of a record in a tree that it uses again for the next record.
+func TestFieldsBelongToOneRecord(t *testing.T) {
+	f, err := Compile(`has(value.a.b) && value.a.b == 1`)
+	require.NoError(t, err)
+	for value, want := range map[string]bool{
+		`{"a":{"b":1}}`: true, `{"\u0061":{"c":2,"b":1}}`: true, `{"a":{"b":1},"a":{}}`: false,
+		`{"a":{}}`: false, `{}`: false, `{"a":[1]}`: false, `{"a":{"b":1},}`: false,
+	} {
+		_, err := f.Matches(newRecord("", `{"a":{"b":1}}`), nil)
+		require.NoError(t, err)
+		matches, err := f.Matches(newRecord("", value), nil)
+		require.NoError(t, err)
+		require.Equal(t, want, matches, value)
+	}
+}
+
 func TestUsedVariables(t *testing.T) {
 	f := mustCompile(t, `headers.value == .key`)
 	require.True(t, f.UsesKey())

@@ -1,13 +1,10 @@
 package filter
 
 import (
-	"bytes"
 	"errors"
 	"fmt"
-	"io"
 	"strconv"
 	"strings"
-	"sync"
 	"time"
 
 	"cel.dev/cel-go/common/types"
@@ -22,9 +19,10 @@ import (
 // when the expression first uses it.
 type evaluation struct {
 	budget
-	record              *recordtext.Record
-	key, value, headers ref.Val
-	decodeErr           error // why a key or value that the expression has used could not be decoded with its schema
+	record               *recordtext.Record
+	keyField, valueField *field
+	key, value, headers  ref.Val
+	decodeErr            error // why a key or value that the expression has used could not be decoded with its schema
 }
 
 // Parent implements [interpreter.Activation].
@@ -36,13 +34,13 @@ func (e *evaluation) ResolveName(name string) (any, bool) {
 	switch name {
 	case "value":
 		if e.value == nil {
-			e.value = e.load(name, r.Value, r.DecodedValue, "{[0tf")
+			e.value = e.load(e.valueField, r.Value, r.DecodedValue, "{[0tf")
 		}
 		return e.value, true
 	case "key":
 		// A key such as 42 or true stays a string, because users think of keys as text, and write key == "42".
 		if e.key == nil {
-			e.key = e.load(name, r.Key, r.DecodedKey, "{[")
+			e.key = e.load(e.keyField, r.Key, r.DecodedKey, "{[")
 		}
 		return e.key, true
 	case "headers":
@@ -64,14 +62,15 @@ func (e *evaluation) ResolveName(name string) (any, bool) {
 
 // load returns the variable for a key or value. Without a schema, data is parsed only if it is JSON of one of the
 // kinds, which are written as [jsontext.Kind] does, with 0 for numbers.
-func (e *evaluation) load(part string, data []byte, decoded *recordtext.Decoded, kinds string) ref.Val {
+func (e *evaluation) load(f *field, data []byte, decoded *recordtext.Decoded, kinds string) ref.Val {
 	switch {
 	case data == nil:
 		return types.NullValue
 	case decoded != nil && decoded.Err != nil:
-		e.decodeErr = fmt.Errorf("cannot decode the %s: %w", part, decoded.Err)
+		e.decodeErr = fmt.Errorf("cannot decode the %s: %w", f.name, decoded.Err)
 	case decoded != nil || strings.ContainsRune(kinds, rune(jsontext.Value(data).Kind())):
-		if parsed, err := e.parse(decoded.Or(data)); err == nil {
+		f.element = element{text: decoded.Or(data), field: f}
+		if parsed, err := e.parse(&f.element); err == nil {
 			return parsed
 		}
 	}
@@ -93,7 +92,8 @@ func (e *evaluation) loadHeaders() ref.Val {
 // element is a value inside a JSON object or array. It is parsed when the expression first uses it, so that
 // `value.id == 7` needs little memory even if the value also has an array with a million elements.
 type element struct {
-	text   jsontext.Value // valid JSON that shares the record's memory
+	text   jsontext.Value // shares the record's memory
+	field  *field         // nil inside an object or array that is used whole
 	parsed ref.Val
 }
 
@@ -104,7 +104,7 @@ func (e *evaluation) NativeToValue(value any) ref.Val {
 		return types.DefaultTypeAdapter.NativeToValue(value)
 	}
 	if el.parsed == nil {
-		parsed, err := e.parse(el.text)
+		parsed, err := e.parse(el)
 		if err != nil {
 			return types.WrapErr(err)
 		}
@@ -116,91 +116,83 @@ func (e *evaluation) NativeToValue(value any) ref.Val {
 // errNotJSON says that a key or value only begins like JSON.
 var errNotJSON = errors.New("invalid JSON")
 
-// parse validates JSON text, and converts its outermost level.
-func (e *evaluation) parse(text jsontext.Value) (ref.Val, error) {
-	e.spend(len(text)/bytesPerCost, 0)
-	kind := text.Kind()
-	if kind == '{' || kind == '[' {
-		return e.parseContainer(text)
+// parse validates the JSON of an element, and converts its outermost level.
+func (e *evaluation) parse(el *element) (ref.Val, error) {
+	e.spend(len(el.text)/bytesPerCost, 0)
+	s := recordtext.NewScanner(el.text)
+	first := s.Peek()
+	var container ref.Val
+	var text []byte
+	switch first {
+	case '{':
+		container = e.parseObject(&s, el.field)
+	case '[':
+		container = e.parseArray(&s)
+	default:
+		text = s.Value()
 	}
-	if !text.IsValid() {
+	if !s.Finish() {
 		return nil, errNotJSON
 	}
-	text = bytes.TrimSpace(text)
-	switch kind {
+	switch first {
+	case '{', '[':
+		return container, nil
 	case '"':
 		e.spend(0, len(text))
 		return types.String(unquote(text)), nil
-	case '0':
-		e.spend(0, len(text))
-		return e.parseNumber(string(text)), nil
 	case 'n':
 		return types.NullValue, nil
+	case 't', 'f':
+		return types.Bool(first == 't'), nil
 	}
-	return types.Bool(kind == 't'), nil
+	e.spend(0, len(text))
+	return e.parseNumber(string(text)), nil
 }
 
-// decoders keeps JSON decoders for reuse, because a new one costs more than parsing a small record.
-var decoders = sync.Pool{New: func() any { return new(jsontext.Decoder) }}
-
-// parseContainer converts a JSON object to a map, or an array to a list. Of members with the same name, the last one
-// counts.
-func (e *evaluation) parseContainer(text jsontext.Value) (ref.Val, error) {
+// parseObject converts a JSON object to a map. Of members with the same name, the last one counts. f may be nil.
+func (e *evaluation) parseObject(s *recordtext.Scanner, f *field) ref.Val {
 	e.spend(containerCost, containerMemory)
-	decoder := decoders.Get().(*jsontext.Decoder)
-	defer decoders.Put(decoder)
-	defer decoder.Reset(bytes.NewBuffer(nil)) // the pool must not keep the record in memory
-	// From a bytes.Buffer, the decoder returns slices of text instead of copies.
-	decoder.Reset(bytes.NewBuffer(text), jsontext.AllowDuplicateNames(true))
-	if _, err := decoder.ReadToken(); err != nil {
-		return nil, err
+	var members map[string]any
+	if f == nil || f.usedWhole {
+		members = map[string]any{}
 	}
-	isObject := text.Kind() == '{'
-	members := map[string]any{}
+	s.Elements(func(name []byte) {
+		// The cost is the same without a map, so that users need not know when there is one.
+		e.spend(2*elementCost, memberMemory+len(`""`)+len(name))
+		text := s.Value()
+		if members != nil {
+			members[string(name)] = &element{text: text}
+		} else if child := f.child(name); child != nil {
+			child.element = element{text: text, field: child}
+		}
+	})
+	if members == nil {
+		return f
+	}
+	return types.NewStringInterfaceMap(e, members)
+}
+
+// parseArray converts a JSON array to a list.
+func (e *evaluation) parseArray(s *recordtext.Scanner) ref.Val {
+	e.spend(containerCost, containerMemory)
 	var items []any
-	for decoder.PeekKind() != '}' && decoder.PeekKind() != ']' {
-		first, err := decoder.ReadValue()
-		if err != nil {
-			return nil, err
-		}
-		if !isObject {
-			e.spend(elementCost, itemMemory)
-			items = append(items, &element{text: first})
-			continue
-		}
-		e.spend(2*elementCost, memberMemory+len(first))
-		name := unquote(first)
-		value, err := decoder.ReadValue()
-		if err != nil {
-			return nil, err
-		}
-		members[name] = &element{text: value}
-	}
-	if _, err := decoder.ReadToken(); err != nil {
-		return nil, err
-	}
-	if _, err := decoder.ReadToken(); err != io.EOF {
-		return nil, errNotJSON
-	}
-	if isObject {
-		return types.NewStringInterfaceMap(e, members), nil
-	}
-	return types.NewDynamicList(e, items), nil
+	s.Elements(func([]byte) {
+		e.spend(elementCost, itemMemory)
+		items = append(items, &element{text: s.Value()})
+	})
+	return types.NewDynamicList(e, items)
 }
 
 // unquote returns the content of a valid JSON string.
-func unquote(text []byte) string {
-	if bytes.IndexByte(text, '\\') < 0 {
-		return string(text[1 : len(text)-1])
-	}
-	content, _ := jsontext.AppendUnquote(make([]byte, 0, len(text)), text)
-	return string(content)
+func unquote(text []byte) []byte {
+	s := recordtext.NewScanner(text)
+	return s.Unquote()
 }
 
 // parseNumber converts a valid JSON number. Integers of up to 64 bits keep all their digits.
 func (e *evaluation) parseNumber(text string) ref.Val {
 	const maxIntegerBytes = len("18446744073709551615")
-	if len(text) <= maxIntegerBytes && !strings.ContainsAny(text, ".eE") {
+	if len(text) <= maxIntegerBytes && !strings.Contains(text, ".") && exponentIndex(text) < 0 {
 		if n, err := strconv.ParseInt(text, 10, 64); err == nil {
 			return types.Int(n)
 		}
