@@ -198,3 +198,25 @@ func TestDecodedGroupSkipsNothingAfterFailedLookup(t *testing.T) {
 	require.Equal(t, "plain\n", got.stdout)
 	require.Equal(t, ok("3\n"), at(t, healthy, "consume", "default --group g"))
 }
+
+// Lines are parsed concurrently, but they are stored in their order, and the first mistake is the one that is reported.
+func TestManyEncodedLinesKeepTheirOrder(t *testing.T) {
+	t.Parallel()
+	s := wiretest.Start(t, wiretest.Options{})
+	addSubject(t, s, "v", api.Avro, countSchema)
+	addSubject(t, s, "late", api.Avro, countSchema)
+	var input, want strings.Builder
+	for i := range 5000 {
+		subject := "v"
+		if i >= 3000 && i%2 == 0 { // its schema is downloaded in the middle of a block
+			subject = "late"
+		}
+		fmt.Fprintf(&input, `{"value_subject":%q,"value_decoded":{"count":%d}}`+"\n", subject, i)
+		fmt.Fprintf(&want, `{"count":%d}`+"\n", i)
+	}
+	got := lines(t, s, input.String()+strings.Repeat("mistake\n", 1000), "produce", "default", "--json")
+	require.Equal(t, exitFailed, got.code)
+	require.Contains(t, got.stderr, "line 5001: is not valid JSON")
+	require.Contains(t, got.stderr, "stored: lines 1 to 5000")
+	require.Equal(t, ok(want.String()), at(t, s, "consume", "default"))
+}

@@ -13,7 +13,7 @@ import (
 // terminal or a pipe. The underlying read continues and its data is lost, so use it only in a program that exits when
 // ctx ends.
 func Interruptible(ctx context.Context, r io.Reader) io.Reader {
-	return &interruptible{ctx: ctx, r: r, buffer: make([]byte, 64<<10)}
+	return &interruptible{ctx: ctx, r: r, buffer: make([]byte, 256<<10)}
 }
 
 // interruptible is a reader whose Read returns when ctx ends, even if r is still blocked.

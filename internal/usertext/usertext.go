@@ -37,7 +37,25 @@ func (d *decoder) Transform(dst, src []byte, atEOF bool) (written, read int, err
 
 // NewReader returns a reader of the text in r. It reads ahead, but never waits for more than it returns.
 func NewReader(r io.Reader) io.Reader {
-	return transform.NewReader(bufio.NewReaderSize(r, 64<<10), newDecoder()) // the library reads only 4 KiB at a time
+	input := bufio.NewReaderSize(r, 256<<10)
+	return reader{input, transform.NewReader(input, newDecoder())}
+}
+
+// reader makes large reads of the library's reader, which reads and returns only 4 KiB at a time.
+type reader struct {
+	input *bufio.Reader
+	text  *transform.Reader
+}
+
+// Read implements io.Reader. After its first read, it continues only while a whole character has arrived.
+func (r reader) Read(p []byte) (n int, err error) {
+	n, err = r.text.Read(p)
+	for err == nil && n < len(p) && r.input.Buffered() >= utf8.UTFMax {
+		var more int
+		more, err = r.text.Read(p[n:])
+		n += more
+	}
+	return n, err
 }
 
 // Decode returns the text in data.

@@ -1,22 +1,19 @@
 package records
 
 import (
-	"bufio"
-	"bytes"
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"os"
 	"strconv"
 	"strings"
-	"time"
 
 	"github.com/spf13/cobra"
 
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/client/zue-client/internal/cli"
+	"github.com/zue-log/zue/internal/partitioner"
 	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/internal/recordtext"
 	"github.com/zue-log/zue/internal/units"
@@ -245,27 +242,7 @@ func (p *producer) fill(ctx context.Context, f *filler) error {
 		}
 		return err
 	}
-	limit := wire.MaxRecord
-	if o.linesAreJSON() {
-		limit = maxJSONLine
-	}
-	for lines := cli.NewLineReader(f, limit); ctx.Err() == nil; {
-		line, size, err := lines.Next()
-		if err == io.EOF {
-			return nil
-		}
-		f.line++
-		if errors.Is(err, bufio.ErrTooLong) {
-			err = errTooLarge
-		}
-		if err == nil {
-			err = p.addLine(ctx, f, line, size)
-		}
-		if err != nil {
-			return fmt.Errorf("line %d: %w", f.line, err)
-		}
-	}
-	return ctx.Err()
+	return p.addLines(ctx, f)
 }
 
 var errTooLarge = fmt.Errorf("too long: a record must be smaller than %s", units.Size(wire.MaxBatchBody))
@@ -294,48 +271,9 @@ func (o *produceOptions) readValue(stdin io.Reader) ([]byte, error) {
 	return value, err
 }
 
-// linesAreJSON reports whether each input line has JSON, rather than the very bytes to store.
-func (o *produceOptions) linesAreJSON() bool { return o.json || o.encoding.Value.Subject != "" }
-
-// addLine parses one input line into a record, and adds it to f. size is the line's length including its newline.
-func (p *producer) addLine(ctx context.Context, f *filler, line []byte, size int) (err error) {
-	o := &p.options
-	r := recordtext.Record{
-		Partition: recordtext.NoPartition,
-		Record:    client.Record{Timestamp: f.now, Key: o.key, Value: line, Headers: o.headers},
-	}
-	switch {
-	case len(line) == 0, o.linesAreJSON() && len(bytes.TrimSpace(line)) == 0:
-		f.emptyLines++
-		return nil
-	case o.json:
-		if r, err = o.encoding.ParseJSON(line, f.now); err != nil {
-			return err
-		}
-		r.Headers = append(r.Headers, o.headers...)
-	case o.separator != nil:
-		if key, value, found := bytes.Cut(line, o.separator); found {
-			f.foundSeparator = true
-			r.Value = value
-			if r.Key, err = o.encoding.EncodeKey(key); err != nil {
-				return err
-			}
-		}
-	}
-	if !o.json && o.encoding.Value.Subject != "" {
-		if r.Value, err = o.encoding.EncodeValue(r.Value); err != nil {
-			return err
-		}
-	}
-	if p.usesSchemas && f.holdUntil.IsZero() {
-		f.holdUntil = time.Now().Add(schemaHoldTime)
-	}
-	return p.addRecord(ctx, f, &r, size)
-}
-
 // addRecord chooses the partition for r, and adds r to f. size is the length of its input line.
 func (p *producer) addRecord(ctx context.Context, f *filler, r *recordtext.Record, size int) error {
-	to := p.partitionOf(r, f.line)
+	to := p.partitionOf(r, f)
 	named := !p.options.repartition && to != nil && r.Partition == to.Index()
 	switch {
 	case p.strays == nil || r.Key == nil:
@@ -350,44 +288,42 @@ func (p *producer) addRecord(ctx context.Context, f *filler, r *recordtext.Recor
 }
 
 // partitionOf chooses the partition for r, or returns nil if any partition will do. A partition that is fixed for the
-// whole input comes first, then one that the JSON input line names, and then that of the key. The line number is for
-// warnings.
-func (p *producer) partitionOf(r *recordtext.Record, line uint64) *client.Partition {
-	p.warnOfMissingPartition(r.Partition, line)
+// whole input comes first, then one that the JSON input line names, and then that of the key.
+func (p *producer) partitionOf(r *recordtext.Record, f *filler) *client.Partition {
+	p.warnOfMissingPartition(r.Partition, f)
 	if p.fixedPartition != nil {
 		return p.fixedPartition
 	}
 	var byKey *client.Partition
 	if r.Key != nil {
-		byKey = p.topic.PartitionFor(r.Key)
+		byKey = f.partitions[partitioner.Of(r.Key, len(f.partitions))]
 	}
 	if r.Partition == recordtext.NoPartition || p.options.repartition {
 		return byKey
 	}
-	all := p.topic.Partitions()
-	if r.Partition >= len(all) {
+	if r.Partition >= len(f.partitions) {
 		return byKey
 	}
-	named := all[r.Partition]
+	named := f.partitions[r.Partition]
 	if byKey != nil && byKey != named && !p.warnedOfMismatch {
 		p.warnedOfMismatch = true
 		p.app.Warn("line %d keeps partition %d, but new records with its key go to partition %d; "+
-			"--repartition lets the keys choose", line, named.Index(), byKey.Index())
+			"--repartition lets the keys choose", f.line, named.Index(), byKey.Index())
 	}
 	return named
 }
 
 // warnOfMissingPartition warns once if a JSON input line names a partition that the topic does not have. It does not
 // warn with --partition or --repartition, because the partition numbers in the input are then ignored.
-func (p *producer) warnOfMissingPartition(partition int, line uint64) {
+func (p *producer) warnOfMissingPartition(partition int, f *filler) {
 	if partition == recordtext.NoPartition || p.warnedOfMissing {
 		return
 	}
 	overridden := p.options.repartition || p.options.partition != recordtext.NoPartition
-	if overridden || partition < len(p.topic.Partitions()) {
+	if overridden || partition < len(f.partitions) {
 		return
 	}
 	p.warnedOfMissing = true
 	p.app.Warn("line %d names partition %d, which topic %q does not have; such records go to another partition",
-		line, partition, p.topic.Name())
+		f.line, partition, p.topic.Name())
 }

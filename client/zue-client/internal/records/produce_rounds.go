@@ -72,6 +72,8 @@ type filler struct {
 
 	line uint64 // the number of the current line
 	now  int64  // when the latest input arrived, in Unix milliseconds; the default timestamp
+	// partitions are the topic's at that time. Asking the topic for each record would read the clock each time.
+	partitions []*client.Partition
 
 	emptyLines     int  // skipped so far
 	foundSeparator bool // a line has had the --key-separator
@@ -159,6 +161,7 @@ type producer struct {
 	warnedOfMismatch bool // a line names another partition than its key would get
 	warnedOfMissing  bool // a line names a partition that the topic does not have
 	usesSchemas      bool // a key or value was encoded
+	parsingAhead     bool // several goroutines parse lines, and may only read the producer and its schemas
 
 	records, inputBytes atomic.Uint64 // stored so far
 
@@ -207,6 +210,7 @@ func (p *producer) run(ctx context.Context) error {
 		maxRecords: math.MaxInt,
 		eager:      !p.options.conditional,
 		now:        time.Now().UnixMilli(),
+		partitions: p.topic.Partitions(),
 	}
 	if p.fixedPartition == nil && partitions > wire.MaxAppendBatches {
 		// Each record could go to another partition, and a request can carry only this many batches.

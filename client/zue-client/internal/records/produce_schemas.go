@@ -3,6 +3,7 @@ package records
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 
 	"github.com/spf13/cobra"
@@ -35,12 +36,19 @@ func checkSchemaFlags(cmd *cobra.Command, part string, choice recordtext.SchemaC
 	return cmp.Or(cli.Needs(cmd, part+"-version", part+"-subject"), cli.Needs(cmd, part+"-message", part+"-subject"))
 }
 
+// errNotAhead stops [producer.parseAhead] at a line that would change the producer or its cache of schemas.
+var errNotAhead = errors.New("the line must be parsed in its turn")
+
 // prepareEncoding connects p.options.encoding to the registry, and encodes --key, whose bytes determine the partition.
 // It looks up the subjects of the flags at once, so that a mistake is reported before the user types a record.
 func (p *producer) prepareEncoding(ctx context.Context, c *client.Client) (err error) {
 	cache := schemaCache{client: c}
 	find := func(choice recordtext.SchemaChoice) (parsedSchema, error) {
-		if found, ok := cache.schemas[choice]; ok {
+		found, cached := cache.schemas[choice]
+		if p.parsingAhead && (!cached || !p.usesSchemas) {
+			return found, errNotAhead
+		}
+		if cached {
 			return found, nil
 		}
 		return cache.download(p.app.Limit(ctx), choice)
@@ -51,7 +59,9 @@ func (p *producer) prepareEncoding(ctx context.Context, c *client.Client) (err e
 		if err != nil {
 			return nil, err
 		}
-		p.usesSchemas = true
+		if !p.parsingAhead {
+			p.usesSchemas = true
+		}
 		return recordtext.EncodeJSON(found.Schema, found.id, text, choice.Message)
 	}
 	for _, choice := range []recordtext.SchemaChoice{o.encoding.Key, o.encoding.Value} {

@@ -85,7 +85,7 @@ func (a *app) printChanged(text, pastVerb string, changed int, refused client.To
 // to changeChunk. After each chunk, it calls onProgress with the number of names and of input bytes. It returns how
 // many topics were changed, and the errors for the topics that the server has refused.
 func changeLines(
-	r cli.LineReader, changeChunk func(names []string) error, onProgress func(lines, bytes int),
+	r *cli.LineReader, changeChunk func(names []string) error, onProgress func(lines, bytes int),
 ) (changed int, refused client.TopicErrors, err error) {
 	var names []string
 	size := 0
