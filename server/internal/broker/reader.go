@@ -568,6 +568,8 @@ func (r *Reader) visitBatch(p *readPosition, b *storage.PartitionBatch, visit Vi
 		return false, err
 	}
 	rec := new(batch.Record)
+	readBytes := 0
+	defer func() { r.caller.countRead(&ref, readBytes) }()
 	for {
 		if ok, err := records.Next(rec); !ok {
 			return err == nil, err
@@ -575,9 +577,11 @@ func (r *Reader) visitBatch(p *readPosition, b *storage.PartitionBatch, visit Vi
 		if rec.Offset < p.offset {
 			continue
 		}
-		if err := r.caller.ChargeRead(ref, recordCost(rec)); err != nil {
+		cost := recordCost(rec)
+		if err := r.caller.Rates().Try(api.ConsumerByteRate, cost); err != nil {
 			return false, err
 		}
+		readBytes += cost
 		// The client's cursor is a global offset, which counts the records of all partitions. If this node was lagging
 		// when the client resumed, the reader starts before the cursor, at records that the client has already read.
 		global := globalBaseOffset + rec.Offset - b.Offset

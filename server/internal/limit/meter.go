@@ -193,10 +193,7 @@ func (m *Meter) EnterScan() (leave func(), err error) { return m.enter(m.limits.
 // TryEnterScan acquires one of the user's [MaxScans] slots for slow requests, if one is free now. If so, the caller
 // must call leave.
 func (m *Meter) TryEnterScan() (leave func(), entered bool) {
-	// With a context that has already ended, Enter takes a free slot but does not wait for one.
-	ended, cancel := context.WithCancel(context.Background())
-	cancel()
-	leave, err := m.limits.Scans.Enter(ended, m.Account.owner)
+	leave, err := m.limits.Scans.Enter(withoutWaiting, m.Account.owner)
 	return leave, err == nil
 }
 

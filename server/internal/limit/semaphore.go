@@ -36,21 +36,35 @@ func (g *Semaphore) Enter(ctx context.Context, owner string) (leave func(), err 
 	}
 	l.refCount++
 	g.mu.Unlock()
-	leave = func() {
+	if err := addToken(ctx, l.held); err != nil {
+		g.release(owner, l)
+		return nil, err
+	}
+	return func() {
 		<-l.held
 		g.release(owner, l)
-	}
+	}, nil
+}
+
+// withoutWaiting is a context that has already ended. With it, [Semaphore.Enter] takes a free slot but waits for none.
+var withoutWaiting = func() context.Context {
+	ctx, cancel := context.WithCancel(context.Background())
+	cancel()
+	return ctx
+}()
+
+// addToken sends a token to a channel. It fails if ctx ends, unless the channel has room at once.
+func addToken(ctx context.Context, tokens chan<- struct{}) error {
 	select {
-	case l.held <- struct{}{}:
-		return leave, nil
+	case tokens <- struct{}{}:
+		return nil
 	default:
 	}
 	select {
-	case l.held <- struct{}{}:
-		return leave, nil
+	case tokens <- struct{}{}:
+		return nil
 	case <-ctx.Done():
-		g.release(owner, l)
-		return nil, ctx.Err()
+		return ctx.Err()
 	}
 }
 

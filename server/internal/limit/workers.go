@@ -19,18 +19,30 @@ func (w *Workers) Enter(ctx context.Context, owner string) (leave func(), err er
 	if err := ctx.Err(); err != nil {
 		return nil, err
 	}
+	return w.enter(ctx, owner)
+}
+
+// TryEnter is like Enter, but does not wait.
+func (w *Workers) TryEnter(ctx context.Context, owner string) (leave func(), entered bool) {
+	if ctx.Err() != nil {
+		return nil, false
+	}
+	leave, err := w.enter(withoutWaiting, owner)
+	return leave, err == nil
+}
+
+// enter waits for the owner's turn until ctx ends. If the turn can begin at once, it does so even after ctx has ended.
+func (w *Workers) enter(ctx context.Context, owner string) (leave func(), err error) {
 	admitNext, err := w.owners.Enter(ctx, owner)
 	if err != nil {
 		return nil, err
 	}
-	select {
-	case w.running <- struct{}{}:
-		return func() {
-			<-w.running
-			admitNext()
-		}, nil
-	case <-ctx.Done():
+	if err := addToken(ctx, w.running); err != nil {
 		admitNext()
-		return nil, ctx.Err()
+		return nil, err
 	}
+	return func() {
+		<-w.running
+		admitNext()
+	}, nil
 }

@@ -222,12 +222,16 @@ func (r *Service) ParsedVersion(
 
 // Convert calls convert, which decodes or encodes one key or value and must not wait, when it is the client's turn.
 func (r *Service) Convert(c *broker.Caller, convert func()) error {
-	ctx, cancel := r.parserContext(c)
-	defer cancel()
-	leave, err := r.broker.Limits.Conversions.Enter(ctx, c.Meter.Owner())
-	if err != nil {
-		r.broker.Limits.Reached.Busy.Add()
-		return errcode.New(errcode.Overloaded, "too many records wait to be decoded or encoded: retry")
+	slots := r.broker.Limits.Conversions
+	leave, entered := slots.TryEnter(r.broker.Limits.Stopping, c.Meter.Owner())
+	if !entered { // the timers for a wait cost more than converting a small record
+		ctx, cancel := r.parserContext(c)
+		defer cancel()
+		var err error
+		if leave, err = slots.Enter(ctx, c.Meter.Owner()); err != nil {
+			r.broker.Limits.Reached.Busy.Add()
+			return errcode.New(errcode.Overloaded, "too many records wait to be decoded or encoded: retry")
+		}
 	}
 	defer leave()
 	convert()

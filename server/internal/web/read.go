@@ -444,9 +444,11 @@ func (w *response) writeProblemEvent(p problem) {
 // recordWriter returns a callback that writes each matching record to the response as a JSON object. It
 // calls prefix to append what precedes the object, and appends suffix after it.
 func (r *readRequest) recordWriter(prefix func([]byte) []byte, suffix string) broker.Visit {
+	var rec recordtext.Record // outside of the callback, so that it is allocated only once
 	return func(topic string, partition int, stored *batch.Record) bool {
 		defer r.Meter.Keep(r.Meter.Taken())
-		rec := recordtext.Record{Record: *stored, Topic: topic, Partition: partition}
+		rec = recordtext.Record{Record: *stored, Topic: topic, Partition: partition}
+		defer func() { rec = recordtext.Record{} }() // a waiting stream must not keep the record in memory
 		inTime := r.notBefore.IsZero() || !time.UnixMilli(rec.Timestamp).Before(r.notBefore)
 		if inTime && !r.Raw {
 			r.codec.decodeRecord(&rec)
