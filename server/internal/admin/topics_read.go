@@ -13,6 +13,7 @@ import (
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/limit"
+	"github.com/zue-log/zue/server/internal/top"
 )
 
 const (
@@ -104,35 +105,35 @@ func (tp *Topics) listTopics(c *broker.Caller, q api.TopicQuery) (list api.Topic
 		return list, err
 	}
 	defer leave()
-	// Only the topics up to the end of the page are wanted. To bound the memory, collect topics in a buffer of fixed
-	// capacity, and sort and truncate it whenever it fills up.
-	wanted := min(q.Skip+q.Limit, c.TopicCount())
-	capacity := min(2*wanted+ratedTopics, c.TopicCount()+1) // when it is full, only the wanted topics stay
-	if err := c.Meter.Take(capacity*sortedMemory + q.Limit*limit.ShownMemory); err != nil {
+	wanted := min(q.Skip+q.Limit, c.TopicCount()) // the topics up to the end of the page
+	sorted := min(2*wanted+ratedTopics, c.TopicCount()+1)
+	if err := c.Meter.Take(sorted*sortedMemory + q.Limit*limit.ShownMemory); err != nil {
 		return list, err
 	}
-	found := make([]api.TopicSummary, 0, capacity)
+	first := top.New(wanted, func(a, b api.TopicSummary) int { return compareTopics(&q, a, b) })
 	rates := tp.newRates()
 	search := strings.ToLower(q.Search)
-	keepWanted := func() {
-		slices.SortFunc(found, func(a, b api.TopicSummary) int { return compareTopics(&q, a, b) })
-		found = found[:min(len(found), wanted)]
-	}
+	sortsByUsage := q.Sort == "records" || q.Sort == "bytes" || q.Sort == "rate"
 	for t := range c.Topics("") {
 		hidden := q.HideInternal && wire.ReservedTopic(t.Name)
-		if hidden || !strings.Contains(strings.ToLower(t.Name), search) {
+		if hidden || search != "" && !strings.Contains(strings.ToLower(t.Name), search) {
 			continue
 		}
 		list.Count++
-		found = append(found, api.TopicSummary{TopicUsage: tp.usage(c, rates, t.Name), Partitions: len(t.Partitions)})
-		if len(found) == capacity {
-			keepWanted()
+		summary := api.TopicSummary{TopicUsage: api.TopicUsage{Name: t.Name}, Partitions: len(t.Partitions)}
+		if sortsByUsage {
+			summary.TopicUsage = tp.usage(c, rates, t.Name)
 		}
+		first.Add(summary)
 	}
-	keepWanted()
-	list.Topics = found[min(q.Skip, len(found)):]
+	found := first.Sorted()
+	list.Topics = append([]api.TopicSummary{}, found[min(q.Skip, len(found)):]...)
 	for i := range list.Topics {
-		list.Topics[i].Retention = tp.retention(c, list.Topics[i].Name)
+		t := &list.Topics[i]
+		if !sortsByUsage {
+			t.TopicUsage = tp.usage(c, rates, t.Name)
+		}
+		t.Retention = tp.retention(c, t.Name)
 	}
 	list.MayCreate = c.MayCreateSomeTopic()
 	return list, nil

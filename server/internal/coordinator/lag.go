@@ -4,12 +4,15 @@ import (
 	"cmp"
 	"hash/maphash"
 	"slices"
+	"sort"
+	"strings"
 	"sync"
 	"time"
 
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/groups"
+	"github.com/zue-log/zue/server/internal/top"
 	"github.com/zue-log/zue/server/internal/txn"
 )
 
@@ -107,7 +110,8 @@ func (c *Coordinator) withoutFalseLag(lags []Lag) []Lag {
 		}
 		slices.SortStableFunc(l.Partitions, func(a, b PartitionLag) int { return cmp.Compare(b.Lag, a.Lag) })
 	}
-	return largest(lags)
+	slices.SortFunc(lags, compareLags)
+	return lags
 }
 
 // topicLags returns the maxLags (group, topic) pairs with the largest lag. It does not measure the ages of records.
@@ -117,54 +121,59 @@ func (c *Coordinator) topicLags() (lags []Lag, uncommitted map[string]int) {
 	defer c.measuring.Unlock()
 	system := c.broker.System()
 	uncommitted = map[string]int{}
-	topics := c.newTopicBounds(&system)
-	for _, d := range c.list() {
-		g := c.progressOf(&system, &d)
-		byTopic := map[string][]*groupOffset{}
-		for i := range g.offsets {
-			o := &g.offsets[i]
-			byTopic[o.Topic] = append(byTopic[o.Topic], o)
+	largest := top.New(maxLags, compareLags)
+	r := c.newProgressReader(&system)
+	for _, group := range peek(c, listNames) {
+		g := r.read(group)
+		if n := r.countUncommitted(&g); n > 0 {
+			uncommitted[group] = n
+		}
+		if len(g.topics) > 1 {
+			slices.SortFunc(g.offsets, func(a, b groupOffset) int { return strings.Compare(a.Topic, b.Topic) })
 		}
 		// The lag of an abandoned group only grows, so such groups would crowd out those that are in use.
-		abandoned := peek(c, func(m *txn.Machine, _ time.Time) map[string]bool { return m.AbandonedTopics(d.Name) })
-		if n := topics.countUncommitted(&g); n > 0 {
-			uncommitted[d.Name] = n
-		}
-		for topic, offsets := range byTopic {
-			if abandoned[topic] {
+		var abandoned map[string]bool
+		for rest := g.offsets; len(rest) > 0; {
+			topic := rest[0].Topic
+			n := sort.Search(len(rest), func(i int) bool { return rest[i].Topic != topic })
+			offsets := rest[:n]
+			rest = rest[n:]
+			sum := Lag{Group: group, Topic: topic, Members: g.members, Lag: totalLag(offsets)}
+			if !largest.Wants(sum) {
 				continue
 			}
-			slices.SortFunc(offsets, func(a, b *groupOffset) int {
-				return cmp.Or(cmp.Compare(b.Lag, a.Lag), cmp.Compare(a.Partition, b.Partition))
-			})
-			sum := Lag{Group: d.Name, Topic: topic, Members: g.members}
-			for i, o := range offsets {
-				sum.Lag += o.Lag
-				sum.Position += o.position()
-				sum.Blocked += o.Blocked
-				if o.Queue != nil {
-					sum.Locked += uint64(o.Queue.Locked)
-				}
-				if i < maxPartitionLags {
-					sum.Partitions = append(sum.Partitions, PartitionLag{int(o.Partition), o.Lag, o.queue, o.readable})
-				}
+			if abandoned == nil {
+				abandoned = peek(c, func(m *txn.Machine, _ time.Time) map[string]bool { return m.AbandonedTopics(group) })
 			}
-			lags = append(lags, sum)
-			// Discard the smaller half now and then, to bound the memory.
-			if len(lags) == 2*maxLags {
-				lags = largest(lags)
+			if !abandoned[topic] {
+				sum.addPartitions(offsets)
+				largest.Add(sum)
 			}
 		}
 	}
-	return largest(lags), uncommitted
+	return largest.Sorted(), uncommitted
 }
 
-// largest sorts lags in descending order and returns at most maxLags of them.
-func largest(lags []Lag) []Lag {
-	slices.SortFunc(lags, func(a, b Lag) int {
-		return cmp.Or(cmp.Compare(b.Lag, a.Lag), cmp.Compare(a.Group, b.Group), cmp.Compare(a.Topic, b.Topic))
+// addPartitions fills in the fields from Position on. It sorts offsets.
+func (l *Lag) addPartitions(offsets []groupOffset) {
+	slices.SortFunc(offsets, func(a, b groupOffset) int {
+		return cmp.Or(cmp.Compare(b.Lag, a.Lag), cmp.Compare(a.Partition, b.Partition))
 	})
-	return lags[:min(len(lags), maxLags)]
+	for i, o := range offsets {
+		l.Position += o.position()
+		l.Blocked += o.Blocked
+		if o.Queue != nil {
+			l.Locked += uint64(o.Queue.Locked)
+		}
+		if i < maxPartitionLags {
+			l.Partitions = append(l.Partitions, PartitionLag{int(o.Partition), o.Lag, o.queue, o.readable})
+		}
+	}
+}
+
+// compareLags puts the largest lag first.
+func compareLags(a, b Lag) int {
+	return cmp.Or(cmp.Compare(b.Lag, a.Lag), strings.Compare(a.Group, b.Group), strings.Compare(a.Topic, b.Topic))
 }
 
 // GroupClass is a group type and a group state, such as "consumer" and "Stable". The metrics count groups by class.
@@ -188,7 +197,7 @@ func (c *Coordinator) CountGroups() map[GroupClass]int {
 	}
 	c.measuring.Lock()
 	defer c.measuring.Unlock()
-	for _, d := range c.list() {
+	for _, d := range peek(c, listAll) {
 		counts[GroupClass{d.Kind.String(), string(d.State)}]++
 	}
 	return counts
@@ -212,7 +221,7 @@ type lagSamples struct {
 // lagsAt holds the total lags of groups at one time.
 type lagsAt struct {
 	time time.Time
-	lags []hashedLag
+	lags []hashedLag // sorted by group
 }
 
 // hashedLag is the total lag and position of a group, which is identified by the hash of its name.
@@ -243,7 +252,8 @@ func hashLag(group string, offsets []groupOffset) hashedLag {
 
 // find returns the lag of the group whose name has a hash, or nil if the sample does not have that group.
 func (s lagsAt) find(hash uint64) *hashedLag {
-	if i := slices.IndexFunc(s.lags, func(l hashedLag) bool { return l.group == hash }); i >= 0 {
+	i, found := slices.BinarySearchFunc(s.lags, hash, func(l hashedLag, hash uint64) int { return cmp.Compare(l.group, hash) })
+	if found {
 		return &s.lags[i]
 	}
 	return nil
@@ -276,6 +286,7 @@ func (c *Coordinator) BlockedGroups() int { return int(c.blockedGroups.Load()) }
 
 // add appends a sample, and drops the oldest one if there are maxSamples already.
 func (h *lagSamples) add(sample lagsAt) {
+	slices.SortFunc(sample.lags, func(a, b hashedLag) int { return cmp.Compare(a.group, b.group) })
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if len(h.samples) >= maxSamples {
@@ -291,18 +302,22 @@ func (c *Coordinator) largestLags() (lags []hashedLag, mayBeBlocked []heldBacklo
 	c.measuring.Lock()
 	defer c.measuring.Unlock()
 	system := c.broker.System()
-	topics := c.newTopicBounds(&system)
-	for _, d := range c.list() {
-		g, err := c.confirmedProgress(&system, &d)
-		if err != nil {
-			return nil, nil
+	r := c.newProgressReader(&system)
+	err := r.confirmed(func() {
+		names := peek(c, listNames)
+		slices.Sort(names) // so that each sample chooses the same ones among groups with equal lags
+		for _, group := range names {
+			g := r.read(group)
+			lags = append(lags, hashLag(group, g.offsets))
+			_, uncommitted := r.blockedUncommitted(&g)
+			held := slices.DeleteFunc(g.offsets, func(o groupOffset) bool { return o.blocker.age < blockedAfter })
+			if (len(held) > 0 || uncommitted.age >= blockedAfter) && len(mayBeBlocked) < maxSampled {
+				mayBeBlocked = append(mayBeBlocked, heldBacklog{backlogOf(held, maxPartitionLags), uncommitted})
+			}
 		}
-		lags = append(lags, hashLag(d.Name, g.offsets))
-		_, uncommitted := topics.blockedUncommitted(&g)
-		held := slices.DeleteFunc(g.offsets, func(o groupOffset) bool { return o.blocker.age < blockedAfter })
-		if (len(held) > 0 || uncommitted.age >= blockedAfter) && len(mayBeBlocked) < maxSampled {
-			mayBeBlocked = append(mayBeBlocked, heldBacklog{backlogOf(held, maxPartitionLags), uncommitted})
-		}
+	})
+	if err != nil {
+		return nil, nil
 	}
 	slices.SortFunc(lags, func(a, b hashedLag) int { return cmp.Compare(b.lag, a.lag) })
 	return slices.Clone(lags[:min(len(lags), maxSampled)]), mayBeBlocked

@@ -3,6 +3,7 @@ package coordinator
 import (
 	"cmp"
 	"slices"
+	"sort"
 	"time"
 
 	"github.com/zue-log/zue/net/api"
@@ -33,12 +34,10 @@ type unreadSpan struct {
 // backlogOf returns the unread ranges of at most n partitions. It sorts offsets by their lag, in descending order.
 func backlogOf(offsets []groupOffset, n int) (b backlog) {
 	slices.SortFunc(offsets, func(a, b groupOffset) int { return cmp.Compare(b.Lag, a.Lag) })
-	for i := 0; i < len(offsets) && offsets[i].Lag > 0; i++ {
-		if i == n {
-			b.partial = true
-			break
-		}
-		b.spans = append(b.spans, unreadSpan{offsets[i].readable, offsets[i].blocker})
+	lagging := sort.Search(len(offsets), func(i int) bool { return offsets[i].Lag == 0 })
+	b = backlog{spans: make([]unreadSpan, min(lagging, n)), partial: lagging > n}
+	for i := range b.spans {
+		b.spans[i] = unreadSpan{offsets[i].readable, offsets[i].blocker}
 	}
 	return b
 }
@@ -59,8 +58,9 @@ func (c *Coordinator) measureBacklog(b backlog, maxBytes int) (ages backlogAges)
 	r := ageReader{caller: c.broker.System(), bytesLeft: maxBytes}
 	defer r.caller.Meter.Close()
 	oldest := api.LagTime{AtLeast: b.partial}
+	now := c.now()
 	for _, s := range b.spans {
-		lag := r.lagTime(s.Span, c.now())
+		lag := r.lagTime(s.Span, now)
 		if reachedTransaction := lag != nil && lag.Seconds == 0 && s.blocker.age > 0; reachedTransaction {
 			lag.Seconds = s.blocker.age.Seconds()
 			ages.blocker = older(ages.blocker, s.blocker)
@@ -82,6 +82,9 @@ func (c *Coordinator) measureBacklog(b backlog, maxBytes int) (ages backlogAges)
 // records, and nil if the age is unknown. It skips tiered records, because the console asks every few seconds, and each
 // read from the bucket is slow and costs money.
 func (r *ageReader) lagTime(s broker.Span, now time.Time) *api.LagTime {
+	if r.bytesLeft <= 0 && s.From < s.End {
+		return nil
+	}
 	bounds, err := r.caller.Bounds(s.Partition)
 	if err != nil {
 		return nil

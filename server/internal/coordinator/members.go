@@ -239,22 +239,40 @@ func (c *Coordinator) Describe(caller *broker.Caller, names ...string) ([]Descri
 
 // List returns the groups that the caller may describe, or all groups if the caller may describe the cluster. They are
 // sorted by name, and their members are omitted. It fails with a resource-limit error or with NotCoordinator.
-func (c *Coordinator) List(caller *broker.Caller) (all []groups.Description, err error) {
+func (c *Coordinator) List(caller *broker.Caller) ([]groups.Description, error) {
+	all, err := listVisible(c, caller, listAll, func(d groups.Description) string { return d.Name })
+	slices.SortFunc(all, func(a, b groups.Description) int { return cmp.Compare(a.Name, b.Name) })
+	return all, err
+}
+
+// listAll describes all groups without their members, in no order.
+func listAll(m *txn.Machine, _ time.Time) []groups.Description {
+	names := m.Names()
+	all := make([]groups.Description, len(names))
+	for i, name := range names {
+		all[i] = m.Overview(name)
+	}
+	return all
+}
+
+func listNames(m *txn.Machine, _ time.Time) []string { return m.Names() }
+
+// listVisible calls list, which returns an element for each group, and keeps the groups of [Coordinator.List].
+func listVisible[T any](
+	c *Coordinator, caller *broker.Caller, list func(*txn.Machine, time.Time) []T, nameOf func(T) string,
+) (all []T, err error) {
 	if err := caller.Meter.Take(c.measure((*txn.Machine).Count) * responseItemMemory); err != nil {
 		return nil, err
 	}
-	err = c.runner.Read(c.limits.Stopping, func(m *txn.Machine, _ time.Time) error {
-		all = m.List()
+	err = c.runner.Read(c.limits.Stopping, func(m *txn.Machine, now time.Time) error {
+		all = list(m, now)
 		return nil
 	})
 	if err != nil {
 		return nil, errcode.New(errcode.NotCoordinator, "%v", err)
 	}
 	if !caller.MayUseCluster(api.PermissionDescribe) {
-		all = slices.DeleteFunc(all, func(d groups.Description) bool {
-			return !caller.MayUseGroup(api.PermissionDescribe, d.Name)
-		})
+		all = slices.DeleteFunc(all, func(g T) bool { return !caller.MayUseGroup(api.PermissionDescribe, nameOf(g)) })
 	}
-	slices.SortFunc(all, func(a, b groups.Description) int { return cmp.Compare(a.Name, b.Name) })
 	return all, nil
 }

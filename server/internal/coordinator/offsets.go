@@ -235,7 +235,7 @@ func (c *Coordinator) FetchAll(
 	var all map[groups.Partition]groups.Offset
 	unstable := map[groups.Partition]bool{}
 	refused = c.read(caller, api.PermissionDescribe, group, func(m *txn.Machine, _ time.Time) error {
-		all = m.Offsets(group)
+		all = maps.Collect(m.Offsets(group))
 		for p := range all {
 			if m.Unstable(group, p) {
 				unstable[p] = true
@@ -273,7 +273,7 @@ func (c *Coordinator) Delete(caller *broker.Caller, group string) error {
 		if m.Overview(group).State == groups.Dead {
 			return errcode.UnknownGroup
 		}
-		partitions = slices.Collect(maps.Keys(m.Offsets(group)))
+		partitions = slices.Collect(maps.Keys(maps.Collect(m.Offsets(group))))
 		isShareGroup = m.Shares.Has(group)
 		return nil
 	})
@@ -414,7 +414,7 @@ func (c *Coordinator) deleteOffsets(
 
 // list returns all groups sorted by name, or nothing if this node is not the leader. It checks no permissions.
 func (c *Coordinator) list() []groups.Description {
-	all := peek(c, func(m *txn.Machine, _ time.Time) []groups.Description { return m.List() })
+	all := peek(c, listAll)
 	slices.SortFunc(all, func(a, b groups.Description) int { return cmp.Compare(a.Name, b.Name) })
 	return all
 }

@@ -2,7 +2,6 @@ package coordinator
 
 import (
 	"cmp"
-	"maps"
 	"math"
 	"slices"
 	"sort"
@@ -15,6 +14,7 @@ import (
 	"github.com/zue-log/zue/server/internal/groups"
 	"github.com/zue-log/zue/server/internal/limit"
 	"github.com/zue-log/zue/server/internal/share"
+	"github.com/zue-log/zue/server/internal/top"
 	"github.com/zue-log/zue/server/internal/txn"
 )
 
@@ -47,22 +47,42 @@ func (c *Coordinator) listGroups(caller *broker.Caller, q api.GroupQuery) (list 
 		return list, err
 	}
 	defer leave()
-	found, err := c.findGroups(caller, &q)
+	names, err := listVisible(c, caller, listNames, func(name string) string { return name })
 	if err != nil {
 		return list, err
 	}
-	// These orders depend on the lag times of all groups. For the others, it is enough to measure one page.
-	measuresAll := q.Sort == "lag_time" || q.Sort == "status"
-	if measuresAll {
-		c.judgeGroups(found)
+	search := strings.ToLower(q.Search)
+	names = slices.DeleteFunc(names, func(name string) bool {
+		onEarlierPage := q.After != "" && name <= q.After
+		return onEarlierPage || search != "" && !strings.Contains(strings.ToLower(name), search)
+	})
+	list = api.GroupList{Count: len(names), Groups: []api.GroupSummary{}}
+	// Each step is done for all groups only if the filter or the order depends on its result.
+	judgesAll := q.Sort == "lag_time" || q.Sort == "status"
+	readsAll := judgesAll || q.Sort == "lag" || q.Sort == "members" || q.Topic != ""
+	var page []*foundGroup
+	if !readsAll {
+		onPage := pageOf(names, &q, func(a, b string) int { return compareNames(&q, a, b) })
+		if page, err = c.readGroups(caller, onPage, ""); err != nil {
+			return api.GroupList{}, err
+		}
+		// If one of them has just been deleted, clients would take the short page for the last one.
+		readsAll = len(page) < len(onPage)
 	}
-	slices.SortStableFunc(found, func(a, b *foundGroup) int { return compareGroups(&q, &a.GroupSummary, &b.GroupSummary) })
-	page := found[min(q.Skip, len(found)):]
-	page = page[:min(q.Limit, len(page))]
-	if !measuresAll {
+	if readsAll {
+		all, err := c.readGroups(caller, names, q.Topic)
+		if err != nil {
+			return api.GroupList{}, err
+		}
+		if judgesAll {
+			c.judgeGroups(all)
+		}
+		list.Count = len(all)
+		page = pageOf(all, &q, func(a, b *foundGroup) int { return compareGroups(&q, &a.GroupSummary, &b.GroupSummary) })
+	}
+	if !judgesAll {
 		c.judgeGroups(page)
 	}
-	list = api.GroupList{Count: len(found), Groups: []api.GroupSummary{}}
 	for _, g := range page {
 		if q.Topic != "" {
 			g.LagTrend = nil // it covers all topics
@@ -70,6 +90,12 @@ func (c *Coordinator) listGroups(caller *broker.Caller, q api.GroupQuery) (list 
 		list.Groups = append(list.Groups, g.GroupSummary)
 	}
 	return list, nil
+}
+
+// pageOf returns the elements that are on the page of a query.
+func pageOf[T any](all []T, q *api.GroupQuery, compare func(a, b T) int) []T {
+	first := top.Of(all, min(q.Skip, len(all))+q.Limit, compare)
+	return first[min(q.Skip, len(first)):]
 }
 
 // foundGroup is a group in a list, with what is needed to measure its lag as a time, its trend and its status.
@@ -83,7 +109,14 @@ type foundGroup struct {
 // judgeGroups fills in the lag time, the trend and the health of groups. Those that lag share the budget for reading
 // records. If it does not suffice, the groups with the smallest lag get no lag time.
 func (c *Coordinator) judgeGroups(all []*foundGroup) {
-	byLag := slices.SortedStableFunc(slices.Values(all), func(a, b *foundGroup) int { return cmp.Compare(b.Lag, a.Lag) })
+	byLag := slices.Clone(all)
+	slices.SortFunc(byLag, func(a, b *foundGroup) int {
+		if a.Lag != b.Lag {
+			return cmp.Compare(b.Lag, a.Lag)
+		}
+		return strings.Compare(a.Name, b.Name)
+	})
+	now := c.now()
 	lagging := sort.Search(len(byLag), func(i int) bool { return byLag[i].Lag == 0 })
 	bytesLeft := ageBytes // a single batch can exceed a group's share of lagTimeBytes, so limit the total too
 	for _, g := range byLag {
@@ -92,43 +125,32 @@ func (c *Coordinator) judgeGroups(all []*foundGroup) {
 		g.LagTime = ages.oldest
 		var trend *lagTrend
 		if g.Hidden == 0 {
-			trend = c.recentLags.trend(g.current, c.now())
+			trend = c.recentLags.trend(g.current, now)
 		}
 		g.LagTrend = trend.public()
 		g.GroupHealth = g.totals.judge(g.Name, &ages, trend)
 	}
 }
 
-// findGroups returns all groups that match a query and that the caller may describe.
-func (c *Coordinator) findGroups(caller *broker.Caller, q *api.GroupQuery) (found []*foundGroup, err error) {
-	all, err := c.List(caller)
-	if err != nil {
-		return nil, err
-	}
-	// Computing a group's lag copies its offsets. Only one caller at a time may do that for all groups.
+// readGroups reads the progress of the named groups that still exist. Unless topic is "", it returns only those in that
+// topic.
+func (c *Coordinator) readGroups(caller *broker.Caller, names []string, topic string) (found []*foundGroup, err error) {
+	// Computing a group's lag copies its offsets. Only one caller at a time may do that for many groups.
 	c.measuring.Lock()
 	defer c.measuring.Unlock()
-	search := strings.ToLower(q.Search)
-	topics := c.newTopicBounds(caller)
-	for _, d := range all {
-		onEarlierPage := q.After != "" && d.Name <= q.After
-		if onEarlierPage || !strings.Contains(strings.ToLower(d.Name), search) {
-			continue
+	r := c.newProgressReader(caller)
+	add := func(name string) {
+		g := r.read(name)
+		current := hashLag(name, g.offsets)
+		g = g.inTopic(topic)
+		if g.state == groups.Dead || topic != "" && len(g.topics) == 0 {
+			return
 		}
-		g, err := c.confirmedProgress(caller, &d)
-		if err != nil {
-			return nil, err
-		}
-		current := hashLag(d.Name, g.offsets)
-		g = g.inTopic(q.Topic)
-		if q.Topic != "" && len(g.topics) == 0 {
-			continue
-		}
-		totals := c.totalsOf(caller, d.Name, &g, topics)
+		totals := r.totalsOf(name, &g)
 		summary := api.GroupSummary{
-			Name:    d.Name,
-			Type:    d.Kind.String(),
-			State:   string(d.State),
+			Name:    name,
+			Type:    g.kind.String(),
+			State:   string(g.state),
 			Members: g.members,
 			Lag:     totals.lag,
 			// Copy the names, so that the rest of the array can be garbage collected.
@@ -138,28 +160,50 @@ func (c *Coordinator) findGroups(caller *broker.Caller, q *api.GroupQuery) (foun
 		}
 		found = append(found, &foundGroup{summary, totals, backlogOf(g.offsets, maxPartitionLags), current})
 	}
-	return found, nil
+	err = r.confirmed(func() {
+		for _, name := range names {
+			add(name)
+		}
+	})
+	return found, err
 }
 
-func compareGroups(q *api.GroupQuery, a, b *api.GroupSummary) int {
-	if q.Descending {
-		a, b = b, a
-	}
+// compareNames orders groups by their names, as far as the query sorts by them. Ties are in ascending order.
+func compareNames(q *api.GroupQuery, a, b string) int {
+	order := 0
 	switch q.Sort {
+	case "", "name":
+		order = strings.Compare(a, b)
 	case "name_length":
-		return cmp.Compare(len(a.Name), len(b.Name))
+		order = cmp.Compare(len(a), len(b))
+	}
+	switch {
+	case order == 0:
+		return strings.Compare(a, b)
+	case q.Descending:
+		return -order
+	}
+	return order
+}
+
+// compareGroups orders groups by the key of the query, and then by their names.
+func compareGroups(q *api.GroupQuery, a, b *api.GroupSummary) (order int) {
+	switch q.Sort {
 	case "members":
-		return cmp.Compare(a.Members, b.Members)
+		order = cmp.Compare(a.Members, b.Members)
 	case "lag":
-		return cmp.Compare(a.Lag, b.Lag)
+		order = cmp.Compare(a.Lag, b.Lag)
 	case "lag_time":
-		return compareLagTimes(a, b)
+		order = compareLagTimes(a, b)
 	case "status":
 		// Groups with problems count as the worst, so that one page shows them all.
 		byProblems := cmp.Compare(min(len(a.Problems), 1), min(len(b.Problems), 1))
-		return cmp.Or(byProblems, cmp.Compare(severity(a.Status), severity(b.Status)), compareLagTimes(a, b))
+		order = cmp.Or(byProblems, cmp.Compare(severity(a.Status), severity(b.Status)), compareLagTimes(a, b))
 	}
-	return cmp.Compare(a.Name, b.Name)
+	if q.Descending {
+		order = -order
+	}
+	return cmp.Or(order, compareNames(q, a.Name, b.Name))
 }
 
 // compareLagTimes orders groups by their lag time. An unknown time comes after 0, and before all other times.
@@ -173,13 +217,15 @@ func compareLagTimes(a, b *api.GroupSummary) int {
 	return cmp.Or(cmp.Compare(seconds(a), seconds(b)), cmp.Compare(a.Lag, b.Lag))
 }
 
-// topicsOf returns the topics of offsets, sorted.
-func topicsOf(offsets []groupOffset) []string {
-	topics := map[string]bool{}
+// appendTopics appends the topics of offsets to an empty slice, sorted.
+func appendTopics(topics []string, offsets []groupOffset) []string {
 	for i := range offsets {
-		topics[offsets[i].Topic] = true
+		if i == 0 || offsets[i].Topic != offsets[i-1].Topic {
+			topics = append(topics, offsets[i].Topic)
+		}
 	}
-	return slices.Sorted(maps.Keys(topics))
+	slices.Sort(topics)
+	return slices.Compact(topics)
 }
 
 // describeGroup returns a group's members, offsets and recent lags. If there are too many offsets for one response, it
@@ -195,15 +241,16 @@ func (c *Coordinator) describeGroup(caller *broker.Caller, s api.GroupSelection)
 	if err != nil {
 		return g, err
 	}
-	permissions := groupPermissions(caller, &d, seen) // before inTopic overwrites seen.offsets
+	deadLetterTopic := c.deadLetterTopic(s.Group)
+	permissions := groupPermissions(caller, &d, seen, deadLetterTopic) // before inTopic overwrites seen.offsets
 	var trend *lagTrend
 	if seen.hidden == 0 {
 		trend = c.recentLags.trend(hashLag(s.Group, seen.offsets), c.now())
 	}
 	seen = seen.inTopic(s.Topic)
 	offsets := seen.offsets
-	topics := c.newTopicBounds(caller)
-	totals, uncommitted := c.totalsOf(caller, s.Group, &seen, topics), topics.listUncommitted(&seen)
+	r := c.newProgressReader(caller)
+	totals, uncommitted := r.totalsOf(s.Group, &seen), r.listUncommitted(&seen)
 	members, truncated := membersOf(caller, &d)
 	g = api.Group{
 		Name:       s.Group,
@@ -228,9 +275,9 @@ func (c *Coordinator) describeGroup(caller *broker.Caller, s api.GroupSelection)
 		g.LagTrend = trend.public()
 	}
 	g.Permissions = permissions
-	hasDeadLetters := d.Kind == groups.Share && seen.deadLetterTopic != ""
-	if hasDeadLetters && caller.Allows(api.PermissionDescribe, seen.deadLetterTopic) {
-		g.DeadLetterTopic = seen.deadLetterTopic
+	hasDeadLetters := d.Kind == groups.Share && deadLetterTopic != ""
+	if hasDeadLetters && caller.Allows(api.PermissionDescribe, deadLetterTopic) {
+		g.DeadLetterTopic = deadLetterTopic
 	}
 	ages := c.addLagTimes(offsets)
 	g.LagTime = ages.oldest
@@ -275,13 +322,13 @@ func (c *Coordinator) addLagTimes(offsets []groupOffset) backlogAges {
 }
 
 // groupPermissions returns what the caller may do with a group.
-func groupPermissions(caller *broker.Caller, d *groups.Description, g progress) api.GroupPermissions {
+func groupPermissions(caller *broker.Caller, d *groups.Description, g progress, deadLetterTopic string) api.GroupPermissions {
 	may := func(p api.Permission) bool { return caller.MayUseGroup(p, d.Name) }
 	mayRead := func(o groupOffset) bool { return caller.Allows(api.PermissionRead, o.Topic) }
 	hasNoOffsets := len(g.offsets) == 0 && g.hidden == 0
 	mayReadSomeTopic := hasNoOffsets || slices.ContainsFunc(g.offsets, mayRead)
 	// A change of settings, or a reset of a share group, can cause more dead letters.
-	mayWriteDeadLetters := g.deadLetterTopic == "" || caller.Allows(api.PermissionWrite, g.deadLetterTopic)
+	mayWriteDeadLetters := deadLetterTopic == "" || caller.Allows(api.PermissionWrite, deadLetterTopic)
 	return api.GroupPermissions{
 		Reset:          may(api.PermissionRead) && mayReadSomeTopic && (d.Kind != groups.Share || mayWriteDeadLetters),
 		Delete:         may(api.PermissionDelete),
@@ -313,7 +360,8 @@ func (c *Coordinator) inspect(caller *broker.Caller, name string) (d groups.Desc
 	if err := caller.Meter.Take(count * each); err != nil {
 		return d, g, err
 	}
-	g, err = c.confirmedProgress(caller, &d)
+	r := c.newProgressReader(caller)
+	err = r.confirmed(func() { g = r.read(name) })
 	return d, g, err
 }
 

@@ -44,17 +44,15 @@ func (o *groupOffset) position() uint64 {
 	return o.Offset
 }
 
-// progress holds a group's member count, and its offsets and lags in the topics that a caller may describe.
+// progress holds a group's state and member count, and its offsets and lags in the topics that a caller may describe.
 type progress struct {
+	kind    groups.Kind
+	state   groups.State
 	members int
 	offsets []groupOffset // in no order
 	topics  []string      // those with offsets or subscribers, sorted
 	hidden  int           // number of offsets in topics that the caller may not describe
 	partial bool          // the group has offsets in such a topic, or subscribes to one
-
-	// deadLetterTopic is from the group's settings, even if the group is not a share group. The caller may not be
-	// allowed to see it.
-	deadLetterTopic string
 }
 
 // inTopic returns the part of the progress that concerns one topic, or all of it for "". It overwrites g.offsets.
@@ -67,40 +65,79 @@ func (g progress) inTopic(topic string) progress {
 	return g
 }
 
-var errProgressUnknown = errcode.New(errcode.NotCoordinator, "the leader has changed while it measured the lag: retry")
+// progressReader reads the progress of groups for one request. It looks up each topic and partition only once, and
+// reuses its memory, so that a request about all groups is cheap. A progress is therefore valid only until the next one
+// is read.
+type progressReader struct {
+	c      *Coordinator
+	caller *broker.Caller
 
-// confirmedProgress returns a group's offsets and lags. It fails if the coordinator's state was not loaded, or was
-// reloaded during the call, for example at a change of leader. The group would then wrongly appear to have no lag.
-func (c *Coordinator) confirmedProgress(caller *broker.Caller, d *groups.Description) (progress, error) {
-	// peek returns nil if no state is loaded. A reload creates a new machine, so compare the pointers before and after.
-	identify := func(m *txn.Machine, _ time.Time) *txn.Machine { return m }
-	machine := peek(c, identify)
-	g := c.progressOf(caller, d)
-	if machine == nil || peek(c, identify) != machine {
-		return progress{}, errProgressUnknown
-	}
-	return g, nil
+	byTopic     map[string]partitionBounds
+	byPartition map[uint32]*knownBounds
+	open        map[int64]txn.Description // the open transactions by producer; nil until one blocks a partition
+
+	committed []committedOffset
+	last      progress
 }
 
-// progressOf returns a group's offsets and lags in the topics that the caller may describe. The result is empty if no
-// state machine is loaded.
-func (c *Coordinator) progressOf(caller *broker.Caller, d *groups.Description) (g progress) {
-	caller.BeginFiltering()
-	defer caller.EndFiltering()
-	if d.Kind == groups.Share {
-		g = c.shareGroupProgress(caller, d.Name)
-	} else {
-		g = c.consumerGroupProgress(caller, d.Name)
+// knownBounds is the result of looking up a partition.
+type knownBounds struct {
+	broker.Bounds
+	err error
+}
+
+type committedOffset struct {
+	groups.Partition
+	groups.Offset
+}
+
+func (c *Coordinator) newProgressReader(caller *broker.Caller) *progressReader {
+	return &progressReader{
+		c: c, caller: caller, byTopic: map[string]partitionBounds{}, byPartition: map[uint32]*knownBounds{},
 	}
-	subscribed := peek(c, func(m *txn.Machine, _ time.Time) map[string]bool {
-		g.members = m.Size(d.Name).Members
-		g.deadLetterTopic = m.Shares.Settings(d.Name).DeadLetters.Topic
-		return m.SubscribedTopics(d.Name)
+}
+
+var errProgressUnknown = errcode.New(errcode.NotCoordinator, "the leader has changed while it measured the lag: retry")
+
+// confirmed calls read, which reads the progress of groups. It fails if the coordinator's state was not loaded, or was
+// reloaded during the call, for example at a change of leader. A group would then wrongly appear to have no lag.
+func (r *progressReader) confirmed(read func()) error {
+	// peek returns nil if no state is loaded. A reload creates a new machine, so compare the pointers before and after.
+	identify := func(m *txn.Machine, _ time.Time) *txn.Machine { return m }
+	machine := peek(r.c, identify)
+	read()
+	if machine == nil || peek(r.c, identify) != machine {
+		return errProgressUnknown
+	}
+	return nil
+}
+
+// read returns a group's offsets and lags in the topics that the caller may describe. The result is empty if no state
+// machine is loaded.
+func (r *progressReader) read(group string) (g progress) {
+	r.caller.BeginFiltering()
+	defer r.caller.EndFiltering()
+	var d groups.Description
+	var members int
+	r.committed = r.committed[:0]
+	subscribed := peek(r.c, func(m *txn.Machine, _ time.Time) map[string]bool {
+		d = m.Overview(group)
+		members = m.Size(group).Members
+		for p, o := range m.Offsets(group) {
+			r.committed = append(r.committed, committedOffset{p, o})
+		}
+		return m.SubscribedTopics(group)
 	})
-	g.topics = topicsOf(g.offsets)
+	if d.Kind == groups.Share {
+		g = r.c.shareGroupProgress(r.caller, group)
+	} else {
+		g = r.consumerGroupProgress()
+	}
+	g.kind, g.state, g.members = d.Kind, d.State, members
+	g.topics = appendTopics(r.last.topics[:0], g.offsets)
 	g.partial = g.hidden > 0
 	for name := range subscribed {
-		_, err := caller.Topic(name)
+		_, err := r.caller.Topic(name)
 		if err == nil {
 			g.topics = append(g.topics, name)
 		}
@@ -108,20 +145,41 @@ func (c *Coordinator) progressOf(caller *broker.Caller, d *groups.Description) (
 	}
 	slices.Sort(g.topics)
 	g.topics = slices.Compact(g.topics)
-	c.findBlockingTransactions(caller, g.offsets)
+	r.findBlockingTransactions(g.offsets)
+	r.last = g
 	return g
 }
 
-// consumerGroupProgress returns a group's committed offsets and lags in the partitions that the caller may describe.
-func (c *Coordinator) consumerGroupProgress(caller *broker.Caller, group string) (g progress) {
-	offsets := peek(c, func(m *txn.Machine, _ time.Time) map[groups.Partition]groups.Offset { return m.Offsets(group) })
-	g.offsets = make([]groupOffset, 0, len(offsets))
-	for p, o := range offsets {
-		b, err := caller.Bounds(broker.Numbered(p.Number))
-		if errors.Is(err, errcode.TopicForbidden) {
+// deadLetterTopic returns that setting of a group, even if it is not a share group. The caller may not be allowed to
+// see it.
+func (c *Coordinator) deadLetterTopic(group string) string {
+	return peek(c, func(m *txn.Machine, _ time.Time) string { return m.Shares.Settings(group).DeadLetters.Topic })
+}
+
+// bounds returns the offsets of a partition in which a group has committed next. It looks the partition up again if the
+// group may have read records that arrived after the last time, so that the group does not seem to be beyond the end.
+func (r *progressReader) bounds(partition uint32, next int64) *knownBounds {
+	b := r.byPartition[partition]
+	if b == nil {
+		b = new(knownBounds)
+		r.byPartition[partition] = b
+	} else if b.err != nil || next <= int64(b.LastStableOffset) {
+		return b
+	}
+	b.Bounds, b.err = r.caller.Bounds(broker.Numbered(partition))
+	return b
+}
+
+// consumerGroupProgress returns r.committed with the lags, in the partitions that the caller may describe.
+func (r *progressReader) consumerGroupProgress() (g progress) {
+	g.offsets = slices.Grow(r.last.offsets[:0], len(r.committed))
+	for i := range r.committed {
+		p, o := &r.committed[i].Partition, &r.committed[i].Offset
+		b := r.bounds(p.Number, o.Next)
+		if errors.Is(b.err, errcode.TopicForbidden) {
 			g.hidden++
 		}
-		if err != nil || o.Next < 0 {
+		if b.err != nil || o.Next < 0 {
 			continue
 		}
 		next := uint64(o.Next)
@@ -145,21 +203,20 @@ func (c *Coordinator) consumerGroupProgress(caller *broker.Caller, group string)
 }
 
 // findBlockingTransactions fills in the age and the id of the open transaction for each offset that has blocked records.
-func (c *Coordinator) findBlockingTransactions(caller *broker.Caller, offsets []groupOffset) {
-	var open map[int64]txn.Description
+func (r *progressReader) findBlockingTransactions(offsets []groupOffset) {
 	for i := range offsets {
 		o := &offsets[i]
 		if o.Blocked == 0 {
 			continue
 		}
-		if open == nil {
-			open = peek(c, (*txn.Machine).OpenByProducer)
+		if r.open == nil {
+			r.open = peek(r.c, (*txn.Machine).OpenByProducer)
 		}
-		t, isOpen := open[o.blocker.producer]
-		if !isOpen { // it has just ended
+		t, isOpen := r.open[o.blocker.producer]
+		if !isOpen { // it has just begun or ended
 			continue
 		}
-		if caller.MayUseTransactionalID(api.PermissionDescribe, t.ID) {
+		if r.caller.MayUseTransactionalID(api.PermissionDescribe, t.ID) {
 			o.BlockedBy = t.ID
 		}
 		o.blocker = blocker{o.blocker.producer, max(t.Age, time.Millisecond), o.BlockedBy}
@@ -167,8 +224,8 @@ func (c *Coordinator) findBlockingTransactions(caller *broker.Caller, offsets []
 }
 
 func totalLag(offsets []groupOffset) (lag uint64) {
-	for _, o := range offsets {
-		lag += o.Lag
+	for i := range offsets {
+		lag += offsets[i].Lag
 	}
 	return lag
 }

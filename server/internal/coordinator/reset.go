@@ -201,7 +201,7 @@ func topicsToReset(r *api.Reset, base progress) ([]string, error) {
 		return nil, errcode.New(errcode.Contradiction,
 			"the group has no offsets that say which topics to reset: name a topic")
 	default:
-		topics = topicsOf(base.offsets)
+		topics = appendTopics(nil, base.offsets)
 	}
 	slices.Sort(topics)
 	return slices.Compact(topics), nil

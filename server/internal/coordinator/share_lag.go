@@ -2,12 +2,12 @@ package coordinator
 
 import (
 	"cmp"
-	"maps"
-	"slices"
+	"strings"
 	"time"
 
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/server/internal/broker"
+	"github.com/zue-log/zue/server/internal/top"
 	"github.com/zue-log/zue/server/internal/txn"
 	"github.com/zue-log/zue/storage/batch"
 )
@@ -159,12 +159,14 @@ type GroupCount struct {
 
 // LargestCounts returns the groups with the highest counts in descending order. It returns at most maxLags groups, to
 // limit the number of metric series.
-func LargestCounts(counts map[string]int) (all []GroupCount) {
-	for _, group := range slices.Sorted(maps.Keys(counts)) {
-		all = append(all, GroupCount{group, counts[group]})
+func LargestCounts(counts map[string]int) []GroupCount {
+	largest := top.New(maxLags, func(a, b GroupCount) int {
+		return cmp.Or(cmp.Compare(b.Records, a.Records), strings.Compare(a.Group, b.Group))
+	})
+	for group, n := range counts {
+		largest.Add(GroupCount{group, n})
 	}
-	slices.SortStableFunc(all, func(a, b GroupCount) int { return cmp.Compare(b.Records, a.Records) })
-	return all[:min(len(all), maxLags)]
+	return largest.Sorted()
 }
 
 // FailingDeadLetters returns the number of groups whose last attempt to write dead letters has failed.

@@ -7,7 +7,6 @@ import (
 
 	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/net/api"
-	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/errcode"
 )
 
@@ -46,10 +45,10 @@ type groupTotals struct {
 }
 
 // totalsOf adds up the progress of a group.
-func (c *Coordinator) totalsOf(caller *broker.Caller, group string, g *progress, topics topicBounds) groupTotals {
+func (r *progressReader) totalsOf(group string, g *progress) groupTotals {
 	t := groupTotals{members: g.members, lag: totalLag(g.offsets), unknown: g.partial || len(g.topics) == 0}
-	t.health.UncommittedPartitions = topics.countUncommitted(g)
-	t.health.Blocked, t.blocker = topics.blockedUncommitted(g)
+	t.health.UncommittedPartitions = r.countUncommitted(g)
+	t.health.Blocked, t.blocker = r.blockedUncommitted(g)
 	for i := range g.offsets {
 		o := &g.offsets[i]
 		if o.Offset > o.EndOffset {
@@ -65,10 +64,10 @@ func (c *Coordinator) totalsOf(caller *broker.Caller, group string, g *progress,
 			t.failed += q.failed
 		}
 	}
-	if failure, failed := (*c.deadLetterFailures.Load())[group]; failed && t.health.UnwrittenDeadLetters > 0 {
+	if failure, failed := (*r.c.deadLetterFailures.Load())[group]; failed && t.health.UnwrittenDeadLetters > 0 {
 		// The error can name the dead-letter topic, and any topic that the group reads.
 		t.deadLetterFailure = "the cause concerns a topic that you may not describe"
-		if g.hidden == 0 && caller.Allows(api.PermissionDescribe, g.deadLetterTopic) {
+		if g.hidden == 0 && r.caller.Allows(api.PermissionDescribe, r.c.deadLetterTopic(group)) {
 			t.deadLetterFailure = errcode.Shorten(failure.err.Error())
 		}
 	}

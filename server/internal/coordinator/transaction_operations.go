@@ -26,7 +26,8 @@ func (c *Coordinator) handleTransactions() {
 // listOpenTransactions returns the open transactions that the caller may describe, oldest first. It counts all of
 // them, but stops listing them at maxListedBytes.
 func (c *Coordinator) listOpenTransactions(caller *broker.Caller, _ api.None) (api.TransactionList, error) {
-	open, err := c.ListTransactions(caller, func(d *txn.Description) bool { return d.State == txn.Ongoing })
+	const onlyOpen = true
+	open, err := c.listTransactions(caller, onlyOpen, func(d *txn.Description) bool { return d.State == txn.Ongoing })
 	if err != nil {
 		return api.TransactionList{}, err
 	}

@@ -3,6 +3,7 @@ package coordinator
 import (
 	"cmp"
 	"errors"
+	"maps"
 	"slices"
 	"time"
 
@@ -312,18 +313,35 @@ func (c *Coordinator) DescribeTransactions(caller *broker.Caller, ids []string) 
 // sorted by name. It fails with a resource-limit error or with NotCoordinator.
 func (c *Coordinator) ListTransactions(
 	caller *broker.Caller, matches func(*txn.Description) bool,
+) ([]txn.Description, error) {
+	const onlyOpen = false
+	return c.listTransactions(caller, onlyOpen, matches)
+}
+
+// listTransactions is [Coordinator.ListTransactions]. With onlyOpen, it does not visit the ids without a transaction.
+func (c *Coordinator) listTransactions(
+	caller *broker.Caller, onlyOpen bool, matches func(*txn.Description) bool,
 ) (all []txn.Description, err error) {
 	leave, err := caller.Meter.EnterScan()
 	if err != nil {
 		return nil, err
 	}
 	defer leave()
-	count := c.measure(func(m *txn.Machine) int { return m.Stats(c.now()).IDs })
+	count := c.measure(func(m *txn.Machine) int {
+		if onlyOpen {
+			return m.Stats(c.now()).Open
+		}
+		return m.Stats(c.now()).IDs
+	})
 	if err := caller.Meter.Take(count * responseItemMemory); err != nil {
 		return nil, err
 	}
 	err = c.runner.Read(c.limits.Stopping, func(m *txn.Machine, now time.Time) error {
-		all = m.Transactions(now)
+		if onlyOpen {
+			all = slices.Collect(maps.Values(m.OpenByProducer(now)))
+		} else {
+			all = m.Transactions(now)
+		}
 		return nil
 	})
 	if err != nil {

@@ -1,17 +1,8 @@
 package coordinator
 
-import (
-	"github.com/zue-log/zue/net/api"
-	"github.com/zue-log/zue/server/internal/broker"
-)
+import "github.com/zue-log/zue/net/api"
 
-// topicBounds finds the partitions in which groups have no offset. It looks at each topic only once, so that many
-// groups with few offsets in a large topic are cheap. It serves one request.
-type topicBounds struct {
-	c       *Coordinator
-	caller  *broker.Caller
-	byTopic map[string]partitionBounds
-}
+// This file finds the partitions in which groups have no offset.
 
 // partitionBounds has the offsets of all partitions of a topic.
 type partitionBounds struct {
@@ -20,18 +11,14 @@ type partitionBounds struct {
 	blocked []groupOffset // those with an open transaction; only Partition, Blocked, BlockedBy and blocker are set
 }
 
-func (c *Coordinator) newTopicBounds(caller *broker.Caller) topicBounds {
-	return topicBounds{c, caller, map[string]partitionBounds{}}
-}
-
-func (t topicBounds) of(name string) partitionBounds {
-	p, known := t.byTopic[name]
+func (r *progressReader) topic(name string) partitionBounds {
+	p, known := r.byTopic[name]
 	if known {
 		return p
 	}
-	topic, _ := t.caller.VisibleTopic(name) // it is empty if the topic was just deleted
+	topic, _ := r.caller.VisibleTopic(name) // it is empty if the topic was just deleted
 	for i := range topic.Partitions {
-		b, _ := t.caller.Bounds(topic.Partition(i))
+		b, _ := r.caller.Bounds(topic.Partition(i))
 		p.all = append(p.all,
 			api.UncommittedPartition{Topic: name, Partition: int32(i), StartOffset: b.Start, EndOffset: b.End})
 		if b.End > 0 {
@@ -42,22 +29,23 @@ func (t topicBounds) of(name string) partitionBounds {
 			p.blocked = append(p.blocked, groupOffset{GroupOffset: o, blocker: blocker{producer: b.OpenProducer}})
 		}
 	}
-	t.c.findBlockingTransactions(t.caller, p.blocked)
+	r.findBlockingTransactions(p.blocked)
 	for _, o := range p.blocked {
 		p.all[o.Partition].Blocked = o.Blocked
 		p.all[o.Partition].BlockedBy = o.BlockedBy
 	}
-	t.byTopic[name] = p
+	r.byTopic[name] = p
 	return p
 }
 
 // countUncommitted returns the number of partitions of a group's topics that have had records, but in which it has no
 // offset. Expired records count, or a consumer that is stuck on its first record would look fine once they are gone.
-func (t topicBounds) countUncommitted(g *progress) int {
+func (r *progressReader) countUncommitted(g *progress) int {
 	all, used := 0, 0
 	for _, name := range g.topics {
-		all += len(t.of(name).all)
-		used += t.of(name).used
+		t := r.topic(name)
+		all += len(t.all)
+		used += t.used
 	}
 	for i := range g.offsets {
 		if g.offsets[i].EndOffset > 0 {
@@ -70,13 +58,16 @@ func (t topicBounds) countUncommitted(g *progress) int {
 
 // blockedUncommitted returns the records that open transactions hold back from a group's members in the partitions
 // without an offset, and the oldest of these transactions. A new consumer can reach one before its first commit.
-func (t topicBounds) blockedUncommitted(g *progress) (records uint64, oldest blocker) {
-	if g.members == 0 || t.countUncommitted(g) == 0 {
+func (r *progressReader) blockedUncommitted(g *progress) (records uint64, oldest blocker) {
+	if g.members == 0 || r.countUncommitted(g) == 0 {
 		return 0, oldest
 	}
-	committed := committedPartitions(g)
+	var committed map[partitionName]bool
 	for _, name := range g.topics {
-		for _, o := range t.of(name).blocked {
+		for _, o := range r.topic(name).blocked {
+			if committed == nil {
+				committed = committedPartitions(g)
+			}
 			if !committed[partitionName{name, o.Partition}] {
 				records += o.Blocked
 				oldest = older(oldest, o.blocker)
@@ -87,10 +78,10 @@ func (t topicBounds) blockedUncommitted(g *progress) (records uint64, oldest blo
 }
 
 // listUncommitted returns the partitions of a group's topics in which it has no offset, sorted.
-func (t topicBounds) listUncommitted(g *progress) (list []api.UncommittedPartition) {
+func (r *progressReader) listUncommitted(g *progress) (list []api.UncommittedPartition) {
 	committed := committedPartitions(g)
 	for _, name := range g.topics {
-		for _, p := range t.of(name).all {
+		for _, p := range r.topic(name).all {
 			if !committed[partitionName{name, p.Partition}] {
 				list = append(list, p)
 			}

@@ -206,17 +206,17 @@ type savedKey struct {
 // loadConsumers buffers a member or subscription record while the log is loaded, or applies its tombstone. The first
 // call of Tick rebuilds the groups from the buffered records.
 func (m *Machine) loadConsumers(group string, key savedKey, value []byte) {
-	saved := m.unrestoredConsumers[group]
+	saved := m.unrestored.consumers[group]
 	if saved == nil {
 		saved = savedConsumers{}
-		m.unrestoredConsumers[group] = saved
+		m.unrestored.consumers[group] = saved
 	}
 	saved[key] = bytes.Clone(value)
 	if value == nil {
 		delete(saved, key)
 	}
 	if len(saved) == 0 {
-		delete(m.unrestoredConsumers, group)
+		delete(m.unrestored.consumers, group)
 	}
 }
 

@@ -199,12 +199,15 @@ type Machine struct {
 	offsets        map[string]*groupOffsets    // by the name of the group
 	settings       map[string]overrides        // by the name of the group
 	staleMemory    int64                       // bytes of the stale offsets, which count against no quota
+	lost           lostRecords
 	clock          majorityClock
 
 	// While the log is being loaded, these maps collect the records of classic and KIP-848 groups, by group name. The
 	// first tick rebuilds the groups from them, and sets both to nil.
-	unrestored          map[string]savedGroup
-	unrestoredConsumers map[string]savedConsumers
+	unrestored struct {
+		classic   map[string]savedGroup
+		consumers map[string]savedConsumers
+	}
 
 	// The time of the current operation, and the records and responses that it has produced so far.
 	now    time.Time
@@ -217,14 +220,14 @@ func New(c Config) *Machine {
 		c.SafeDefaults = func() bool { return true }
 	}
 	m := &Machine{
-		config:              c,
-		groups:              map[string]*group{},
-		pendingByOwner:      map[string][]*pendingMember{},
-		offsets:             map[string]*groupOffsets{},
-		settings:            map[string]overrides{},
-		unrestored:          map[string]savedGroup{},
-		unrestoredConsumers: map[string]savedConsumers{},
+		config:         c,
+		groups:         map[string]*group{},
+		pendingByOwner: map[string][]*pendingMember{},
+		offsets:        map[string]*groupOffsets{},
+		settings:       map[string]overrides{},
 	}
+	m.unrestored.classic = map[string]savedGroup{}
+	m.unrestored.consumers = map[string]savedConsumers{}
 	m.Shares = share.New(share.Config{
 		Members: c.Members, Queues: c.Offsets, Settings: m.shareSettings, CheckName: m.checkShareName, Locks: c.Locks,
 		Clocks: m.Clocks, Dropped: c.Dropped, SafeDefaults: c.SafeDefaults,
@@ -525,22 +528,16 @@ func (m *Machine) metaOf(name string) (groupMeta, State) {
 	return groupMeta{}, Dead
 }
 
-// List returns all groups, without their members, in no order.
-func (m *Machine) List() []Description {
-	all := make([]Description, 0, m.Count())
-	for name := range m.groups {
-		all = append(all, m.Overview(name))
-	}
+// Names returns the names of all groups, in no order.
+func (m *Machine) Names() []string {
+	names := slices.AppendSeq(make([]string, 0, m.Count()), maps.Keys(m.groups))
 	for name := range m.offsets {
 		// A name can be in both places: a transaction can commit offsets after a share group has taken the name.
 		if m.groups[name] == nil && !m.Shares.Has(name) {
-			all = append(all, m.Overview(name))
+			names = append(names, name)
 		}
 	}
-	for _, name := range m.Shares.Names() {
-		all = append(all, m.Overview(name))
-	}
-	return all
+	return append(names, m.Shares.Names()...)
 }
 
 // Count returns an upper bound for the number of groups. A group with both members and offsets counts twice.

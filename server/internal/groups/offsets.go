@@ -2,6 +2,7 @@ package groups
 
 import (
 	"cmp"
+	"iter"
 	"maps"
 	"slices"
 	"time"
@@ -154,8 +155,10 @@ func (m *Machine) putOffset(group string, p partitionName, o storedOffset) {
 	m.setAllStale(group, g, false)
 	if old, replaced := g.byPartition[p]; replaced {
 		m.chargeOffset(p, old, -1)
+		m.lost.changing(old)
 	}
 	m.chargeOffset(p, o, +1)
+	m.lost.changing(o)
 	g.byPartition[p] = o
 	g.peak = max(g.peak, len(g.byPartition))
 }
@@ -168,6 +171,7 @@ func (m *Machine) removeOffset(group string, p partitionName) {
 	}
 	g := m.offsets[group]
 	m.chargeOffset(p, old, -1)
+	m.lost.changing(old)
 	delete(g.byPartition, p)
 	switch n := len(g.byPartition); {
 	case n == 0:
@@ -190,27 +194,69 @@ func (m *Machine) Offset(group string, p Partition) (Offset, bool) {
 	return o.Offset, true
 }
 
-// Offsets returns a copy of a group's offsets. Some may be in deleted topics.
-func (m *Machine) Offsets(group string) map[Partition]Offset {
-	offsets := map[Partition]Offset{}
-	for p, o := range m.stored(group) {
-		offsets[p.partition(o.partitionNumber)] = o.Offset
-	}
-	return offsets
-}
-
-// Lost returns, by group, the number of offsets between the group's committed offsets and the log start offsets, which
-// logStartOf returns. Groups without any are omitted.
-func (m *Machine) Lost(logStartOf func(partition uint32) uint64) map[string]int {
-	counts := map[string]int{}
-	for name, g := range m.offsets {
-		for _, o := range g.byPartition {
-			if start := int64(logStartOf(o.partitionNumber)); 0 <= o.Next && o.Next < start {
-				counts[name] += int(start - o.Next)
+// Offsets iterates over a group's offsets, in no order. Some may be in deleted topics.
+func (m *Machine) Offsets(group string) iter.Seq2[Partition, Offset] {
+	return func(yield func(Partition, Offset) bool) {
+		for p, o := range m.stored(group) {
+			if !yield(p.partition(o.partitionNumber), o.Offset) {
+				return
 			}
 		}
 	}
-	return counts
+}
+
+// lostRecords is the last result of [Machine.Lost]. Each status of the node asks for it, but it changes only when a log
+// start offset does, or an offset before one.
+type lostRecords struct {
+	byGroup   map[string]int
+	logStarts map[uint32]uint64 // of the partitions with offsets, by number; nil if byGroup is out of date
+}
+
+// changing is called for each offset that is stored or removed.
+func (l *lostRecords) changing(o storedOffset) {
+	if start, known := l.logStarts[o.partitionNumber]; !known || o.lostBefore(start) > 0 {
+		l.logStarts = nil
+	}
+}
+
+// isCurrent reports whether l.byGroup still holds.
+func (l *lostRecords) isCurrent(logStartOf func(partition uint32) uint64) bool {
+	for partition, start := range l.logStarts {
+		if logStartOf(partition) != start {
+			return false
+		}
+	}
+	return l.logStarts != nil
+}
+
+// lostBefore returns the number of offsets from o up to a log start offset.
+func (o Offset) lostBefore(logStart uint64) int {
+	if o.Next < 0 {
+		return 0
+	}
+	return int(max(int64(logStart)-o.Next, 0))
+}
+
+// Lost returns, by group, the number of offsets between the group's committed offsets and the log start offsets, which
+// logStartOf returns. Groups without any are omitted. The result must not be modified.
+func (m *Machine) Lost(logStartOf func(partition uint32) uint64) map[string]int {
+	if m.lost.isCurrent(logStartOf) {
+		return m.lost.byGroup
+	}
+	m.lost = lostRecords{map[string]int{}, map[uint32]uint64{}}
+	for name, g := range m.offsets {
+		for _, o := range g.byPartition {
+			start, known := m.lost.logStarts[o.partitionNumber]
+			if !known {
+				start = logStartOf(o.partitionNumber)
+				m.lost.logStarts[o.partitionNumber] = start
+			}
+			if n := o.lostBefore(start); n > 0 {
+				m.lost.byGroup[name] += n
+			}
+		}
+	}
+	return m.lost.byGroup
 }
 
 // CommitRequest is an OffsetCommit or TxnOffsetCommit request.

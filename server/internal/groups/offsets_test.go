@@ -1,12 +1,18 @@
 package groups
 
 import (
+	"fmt"
+	"maps"
+	"math/rand/v2"
 	"testing"
 	"testing/synctest"
 	"time"
+	"unique"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/zue-log/zue/server/internal/limit"
 
 	"github.com/zue-log/zue/replication/statelog"
 )
@@ -93,7 +99,7 @@ func TestTopicCreatedAgain(t *testing.T) {
 		commit(old, 8) // it was delayed
 		c.Delete(false, old)
 		require.Empty(t, c.expired(0))
-		require.Equal(t, map[Partition]Offset{successor: {Next: 1}}, c.next().machine.Offsets("g"))
+		require.Equal(t, map[Partition]Offset{successor: {Next: 1}}, maps.Collect(c.next().machine.Offsets("g")))
 	})
 }
 
@@ -118,4 +124,45 @@ func TestOffsetsAreCommittedAndExpiredInOrder(t *testing.T) {
 		})
 		require.Equal(t, want, c.expired(10*time.Hour))
 	})
+}
+
+// List describes all groups, without their members.
+func (m *Machine) List() []Description {
+	all := []Description{}
+	for _, name := range m.Names() {
+		all = append(all, m.Overview(name))
+	}
+	return all
+}
+
+// Lost keeps its result between calls, so compare it with a count from scratch after each random change.
+func TestLostFollowsChanges(t *testing.T) {
+	m := New(Config{Offsets: limit.NewQuota(1<<20, nil)})
+	var starts [4]uint64
+	startOf := func(partition uint32) uint64 { return starts[partition] }
+	for range 5000 {
+		group, number := fmt.Sprint(rand.N(2)), rand.N(uint32(len(starts)))
+		p := Partition{"t", int32(number % 3), number}
+		switch rand.N(5) {
+		case 0:
+			starts[number] = rand.N[uint64](4)
+		case 1, 2:
+			m.removeOffset(group, p.name())
+		default:
+			m.putOffset(group, p.name(), storedOffset{
+				Offset: Offset{Next: rand.N[int64](6) - 1}, partitionNumber: number, quotaOwner: unique.Make(""),
+			})
+		}
+		want := map[string]int{}
+		for _, name := range m.Names() {
+			for p, o := range m.Offsets(name) {
+				if start := int64(starts[p.Number]); 0 <= o.Next && o.Next < start {
+					want[name] += int(start - o.Next)
+				}
+			}
+		}
+		require.Equal(t, want, m.Lost(startOf))
+	}
+	m.Lost(startOf)
+	require.Zero(t, testing.AllocsPerRun(1, func() { m.Lost(startOf) }), "nothing has changed")
 }

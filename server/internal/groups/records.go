@@ -139,7 +139,7 @@ func (m *Machine) Apply(r *batch.Record) error {
 }
 
 // loading reports whether the machine is still reading __consumer_offsets, and has not rebuilt its groups yet.
-func (m *Machine) loading() bool { return m.unrestored != nil }
+func (m *Machine) loading() bool { return m.unrestored.classic != nil }
 
 // bufferRecord keeps the latest record of a group, a member or a subscription while the log is being loaded. A nil
 // value is a tombstone. The first tick rebuilds the groups from the buffered records.
@@ -149,9 +149,9 @@ func (m *Machine) bufferRecord(group string, key savedKey, value, header []byte)
 		m.loadConsumers(group, key, value)
 	case groupKind:
 		if value == nil {
-			delete(m.unrestored, group)
+			delete(m.unrestored.classic, group)
 		} else {
-			m.unrestored[group] = savedGroup{bytes.Clone(value), bytes.Clone(header)}
+			m.unrestored.classic[group] = savedGroup{bytes.Clone(value), bytes.Clone(header)}
 		}
 	}
 }
@@ -307,16 +307,16 @@ func (s savedGroup) decode() decodedGroup {
 
 // restoreAll rebuilds all classic and KIP-848 groups from the records that were buffered while the log was loaded.
 func (m *Machine) restoreAll() {
-	for name, saved := range m.unrestoredConsumers {
+	for name, saved := range m.unrestored.consumers {
 		// A KIP-848 group needs only the epoch from its metadata record, and must not be restored again below.
-		if m.restoreConsumers(name, m.unrestored[name].decode().generation, saved) {
-			delete(m.unrestored, name)
+		if m.restoreConsumers(name, m.unrestored.classic[name].decode().generation, saved) {
+			delete(m.unrestored.classic, name)
 		}
 	}
-	for name, saved := range m.unrestored {
+	for name, saved := range m.unrestored.classic {
 		m.restore(name, saved)
 	}
-	m.unrestored, m.unrestoredConsumers = nil, nil
+	m.unrestored.classic, m.unrestored.consumers = nil, nil
 }
 
 // restore rebuilds a classic or an empty group from its metadata record. Session timeouts restart now, and an

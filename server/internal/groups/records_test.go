@@ -2,6 +2,7 @@ package groups
 
 import (
 	"encoding/hex"
+	"maps"
 	"strings"
 	"testing"
 	"time"
@@ -81,7 +82,7 @@ func TestGoldenRecords(t *testing.T) {
 	require.NoError(t, m.Apply(new(goldenRecord(t, 0))))
 	require.NoError(t, m.Apply(new(goldenRecord(t, 2))))
 	m.Tick(now)
-	require.Equal(t, r.Offsets, m.Offsets("g"))
+	require.Equal(t, r.Offsets, maps.Collect(m.Offsets("g")))
 	require.Equal(t, Profile{
 		Instance: new("i"), ClientID: "k", ClientHost: "h", Session: 16 * time.Millisecond, Rebalance: 32 * time.Millisecond,
 		Protocols: []Protocol{{"q", []byte{0xbb}}, {"p", []byte{0xaa}}}, Owner: "u",

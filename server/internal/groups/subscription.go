@@ -82,6 +82,9 @@ func (m *Machine) Subscribed(group string, partitions []Partition) (map[string]b
 // SubscribedTopics returns the names to which a group's members subscribe, as far as they can be determined. The
 // topics need not exist.
 func (m *Machine) SubscribedTopics(group string) map[string]bool {
+	if m.Size(group).Members == 0 {
+		return nil
+	}
 	topics := map[string]bool{}
 	for _, o := range m.Shares.Members(group) {
 		for _, topic := range o.Topics {

@@ -209,12 +209,12 @@ func containsAll(list, wanted []api.SchemaReference) bool {
 
 // Lookup returns the version of the candidate's subject that has its schema.
 func (s *State) Lookup(c *Candidate, withDeleted bool) (*Version, error) {
-	versions, err := s.Versions(c.request.Subject, withDeleted)
-	if err != nil {
+	if err := s.checkExists(c.request.Subject, withDeleted); err != nil {
 		return nil, err
 	}
+	eligible := func(v *Version) bool { return withDeleted || !v.Deleted }
 	// Turning normalization on must not hide the versions that were registered without it.
-	if v := c.findIn(versions, c.anySpelling || c.request.Normalize, func(*Version) bool { return true }); v != nil {
+	if v := c.findIn(s.similar(c), c.anySpelling || c.request.Normalize, eligible); v != nil {
 		return v, nil
 	}
 	return nil, errcode.New(errcode.UnknownSchema, "schema not found in subject %q", c.request.Subject)

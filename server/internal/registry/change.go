@@ -87,8 +87,8 @@ func (s *State) Register(c *Candidate, by Author) (Change, error) {
 		return Change{}, err
 	}
 	// As in Confluent, the new version replaces the soft-deleted ones with the same schema.
-	for _, v := range s.subjects[r.Subject] {
-		if r.ID == 0 && v.Deleted && v.ID == added.ID && len(s.referrers[v.versionKey()]) == 0 {
+	for _, v := range s.appendUses(nil, added.ID, r.Subject) {
+		if r.ID == 0 && v.Deleted && len(s.referrers[v.versionKey()]) == 0 {
 			items = append(items, &Version{Subject: v.Subject, Number: v.Number})
 		}
 	}
@@ -98,7 +98,7 @@ func (s *State) Register(c *Candidate, by Author) (Change, error) {
 // Existing returns the version that makes a registration unnecessary, or nil.
 func (s *State) Existing(c *Candidate) *Version {
 	r := &c.request
-	return c.findIn(s.subjects[r.Subject], c.anySpelling, func(v *Version) bool {
+	return c.findIn(s.similar(c), c.anySpelling, func(v *Version) bool {
 		asRequested := cmp.Or(r.ID, v.ID) == v.ID && cmp.Or(r.Version, v.Number) == v.Number
 		return asRequested && (r.Deleted || !v.Deleted)
 	})
@@ -186,8 +186,8 @@ func (s *State) chooseID(c *Candidate, by Author) (*storedSchema, []item, error)
 	if latest := Latest(s.subjects[c.request.Subject]); latest != nil && c.request.Metadata == nil {
 		added.Metadata = latest.schema.Metadata
 	}
-	for _, old := range s.byDigest[added.Digest] {
-		if old.Metadata == added.Metadata {
+	for _, old := range s.byDigest[added.Digest.prefix()] {
+		if old.Digest == added.Digest && old.Metadata == added.Metadata {
 			return old, nil, nil
 		}
 	}

@@ -47,11 +47,14 @@ func (c Comparison) key() comparisonKey { return comparisonKey{c.Old.schema.Dige
 // beginning with the latest version. Unless only is nil, they are limited to that version.
 func (s *State) Comparisons(c *Candidate, only *Version) (pending []Comparison) {
 	l := levels[s.Settings(c.request.Subject).Effective.Compatibility]
-	versions := Live(s.subjects[c.request.Subject])
+	versions := s.subjects[c.request.Subject]
 	if only != nil {
 		versions = []*Version{only}
 	}
 	for _, v := range slices.Backward(versions) {
+		if v.Deleted && v != only {
+			continue
+		}
 		if l.backward {
 			pending = append(pending, Comparison{Old: v, backward: true})
 		}

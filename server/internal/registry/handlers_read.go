@@ -3,6 +3,7 @@ package registry
 import (
 	"cmp"
 	"context"
+	"math"
 	"slices"
 	"strings"
 	"time"
@@ -12,6 +13,7 @@ import (
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/limit"
+	"github.com/zue-log/zue/server/internal/top"
 )
 
 const (
@@ -274,6 +276,11 @@ func (r *Service) SchemaOf(c *broker.Caller, v *Version) (api.Schema, error) {
 // listVersions returns the versions that find selects, sorted by subject and number, and without those whose subjects
 // the caller may not describe.
 func (r *Service) listVersions(c *broker.Caller, find func(*State) ([]*Version, error)) ([]*Version, error) {
+	return r.firstVersions(c, math.MaxInt, find)
+}
+
+// firstVersions is like listVersions, but returns only the first n.
+func (r *Service) firstVersions(c *broker.Caller, n int, find func(*State) ([]*Version, error)) ([]*Version, error) {
 	leave, err := c.Meter.EnterScan()
 	if err != nil {
 		return nil, err
@@ -290,7 +297,7 @@ func (r *Service) listVersions(c *broker.Caller, find func(*State) ([]*Version, 
 	}
 	found = slices.DeleteFunc(found,
 		func(v *Version) bool { return !c.MayUseSubject(api.PermissionDescribe, v.Subject) })
-	slices.SortFunc(found, func(a, b *Version) int {
+	found = top.Of(found, n, func(a, b *Version) int {
 		return cmp.Or(strings.Compare(a.Subject, b.Subject), cmp.Compare(a.Number, b.Number))
 	})
 	return found, c.Meter.Take(len(found) * listedVersionMemory)
@@ -352,15 +359,22 @@ func (r *Service) MaxSchemaID(c *broker.Caller) (id int32, err error) {
 
 func (r *Service) listSubjects(c *broker.Caller, in api.SubjectQuery) (list api.SubjectList, err error) {
 	search := strings.ToLower(in.Search)
-	match := func(name string) bool { return name > in.After && strings.Contains(strings.ToLower(name), search) }
-	latest, err := r.SelectVersions(c, match, LatestOrLast)
+	size := cmp.Or(in.Limit, subjectPage)
+	latest, err := r.firstVersions(c, size+1, func(s *State) (found []*Version, _ error) {
+		for name, versions := range s.Subjects() {
+			if name <= in.After || search != "" && !strings.Contains(strings.ToLower(name), search) {
+				continue
+			}
+			if v := LatestOrLast(versions)[0]; in.Deleted || !v.Deleted {
+				found = append(found, v)
+			}
+		}
+		return found, nil
+	})
 	if err != nil {
 		return list, err
 	}
-	if !in.Deleted {
-		latest = Live(latest)
-	}
-	if size := cmp.Or(in.Limit, subjectPage); len(latest) > size {
+	if len(latest) > size {
 		latest = latest[:size]
 		list.Next = latest[size-1].Subject
 	}

@@ -81,6 +81,11 @@ func IsRecord(r batch.Record) bool {
 // digest identifies a schema by its type, its text, its references and their texts.
 type digest [sha256.Size]byte
 
+// digestPrefix is the beginning of a digest. It saves memory in an index, whose users must compare the whole digest.
+type digestPrefix [8]byte
+
+func (d digest) prefix() digestPrefix { return digestPrefix(d[:]) }
+
 func digestOf(s api.Schema) digest {
 	h := sha256.New()
 	fmt.Fprintf(h, "%s %d %s", s.Type, len(s.Text), s.Text)
@@ -149,6 +154,14 @@ func (c *storedSchema) definition() (api.SchemaDefinition, error) {
 // erased reports whether the schema was deleted permanently, and only keeps its id from being used for another.
 func (c *storedSchema) erased() bool { return c.Type == "" }
 
+// prefixes returns the keys of the schema in [State.byDigest].
+func (c *storedSchema) prefixes() []digestPrefix {
+	if c.erased() {
+		return nil
+	}
+	return slices.Compact([]digestPrefix{c.Digest.prefix(), c.Normalized.prefix()})
+}
+
 func (c *storedSchema) key() string { return fmt.Sprint("schema/", c.id) }
 
 func (c *storedSchema) memory() int64 {
@@ -162,7 +175,9 @@ func (c *storedSchema) memory() int64 {
 func (c *storedSchema) applyTo(s *State) {
 	if old := s.schemas[c.id]; old != nil {
 		s.charge(old.Owner, -old.memory())
-		remove(s.byDigest, old.Digest, old)
+		for _, prefix := range old.prefixes() {
+			remove(s.byDigest, prefix, old)
+		}
 		for _, r := range old.References {
 			target := versionKey{r.Subject, r.Version}
 			delete(s.referrers[target], c.id)
@@ -174,8 +189,8 @@ func (c *storedSchema) applyTo(s *State) {
 	s.schemas[c.id] = c
 	s.ids.Max = max(s.ids.Max, c.id)
 	s.charge(c.Owner, c.memory())
-	if !c.erased() {
-		s.byDigest[c.Digest] = append(s.byDigest[c.Digest], c)
+	for _, prefix := range c.prefixes() {
+		s.byDigest[prefix] = append(s.byDigest[prefix], c)
 	}
 	for _, r := range c.References {
 		target := versionKey{r.Subject, r.Version}

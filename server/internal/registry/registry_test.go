@@ -2,6 +2,7 @@ package registry
 
 import (
 	"context"
+	"crypto/sha256"
 	"fmt"
 	"math"
 	"math/rand/v2"
@@ -267,7 +268,8 @@ func (f *fixture) fill(n int) {
 	require.Greater(f.t, c.schema.TextBytes, int32(2000))
 	for i := range n {
 		c.request.Subject = fmt.Sprintf("some.team.topic%d-value", i)
-		copy(c.schema.Digest[:], c.request.Subject)
+		c.schema.Digest = sha256.Sum256([]byte(c.request.Subject))
+		c.schema.Normalized = sha256.Sum256(c.schema.Digest[:])
 		change, err := f.Register(c, f.by)
 		require.NoError(f.t, err)
 		for _, it := range change.items {
@@ -283,6 +285,22 @@ func TestMemory(t *testing.T) {
 	t.Logf("100,000 schemas: %d MiB on the heap, %d MiB accounted", heap>>20, f.memory>>20)
 	require.Len(t, f.uses, 100_000)
 	require.InEpsilon(t, heap, f.memory, 0.15)
+}
+
+// A registration looks at the versions that may have its schema, not at all versions of its subject.
+func TestRegistrationSkipsOtherVersions(t *testing.T) {
+	f := newFixture(t)
+	f.set("a", api.SchemaSettings{Compatibility: "NONE"})
+	fixed := func(size int) string { return fmt.Sprintf(`{"type":"fixed","name":"F","size":%d}`, size) }
+	for size := 1; size <= 100; size++ {
+		require.NoError(t, f.register(registration("a", fixed(size))))
+	}
+	require.Empty(t, f.similar(f.candidate(registration("a", fixed(101)))))
+	for _, text := range []string{fixed(7), `{"size":7,"name":"F","type":"fixed"}`} {
+		c := f.candidate(registration("a", text))
+		require.Equal(t, []*Version{f.subjects["a"][6]}, slices.Compact(f.similar(c)))
+		require.EqualValues(t, 7, f.Existing(c).Number)
+	}
 }
 
 func BenchmarkLookupByID(b *testing.B) {

@@ -54,9 +54,9 @@ type State struct {
 	ids      idRange
 
 	// These indexes leave out the erased schemas.
-	byDigest  map[digest][]*storedSchema
-	uses      map[int32][]*Version          // by the schema's id
-	referrers map[versionKey]map[int32]bool // the ids of the schemas that refer to a version
+	byDigest  map[digestPrefix][]*storedSchema // by both Digest and Normalized
+	uses      map[int32][]*Version             // by the schema's id
+	referrers map[versionKey]map[int32]bool    // the ids of the schemas that refer to a version
 
 	memory        int64
 	memoryByOwner map[string]int64
@@ -71,7 +71,7 @@ type versionKey struct {
 func newState() *State {
 	return &State{
 		schemas: map[int32]*storedSchema{}, subjects: map[string][]*Version{}, settings: map[string]*storedSettings{},
-		byDigest: map[digest][]*storedSchema{}, uses: map[int32][]*Version{},
+		byDigest: map[digestPrefix][]*storedSchema{}, uses: map[int32][]*Version{},
 		referrers: map[versionKey]map[int32]bool{}, memoryByOwner: map[string]int64{},
 	}
 }
@@ -113,22 +113,31 @@ func Last(versions []*Version) []*Version { return versions[len(versions)-1:] }
 
 // LatestOrLast is a [Selector] for the [Latest] version, or for the last one if all are soft-deleted.
 func LatestOrLast(versions []*Version) []*Version {
-	if latest := Latest(versions); latest != nil {
-		return []*Version{latest}
+	for i, v := range slices.Backward(versions) {
+		if !v.Deleted {
+			return versions[i : i+1]
+		}
 	}
 	return Last(versions)
 }
 
 // Versions returns a subject's versions in ascending order, or an error if there are none.
 func (s *State) Versions(subject string, withDeleted bool) ([]*Version, error) {
-	versions := s.subjects[subject]
-	if !withDeleted {
-		versions = Live(versions)
+	if err := s.checkExists(subject, withDeleted); err != nil {
+		return nil, err
 	}
-	if len(versions) == 0 {
-		return nil, errcode.New(errcode.UnknownSubject, "subject %q not found", subject)
+	if withDeleted {
+		return s.subjects[subject], nil
 	}
-	return versions, nil
+	return Live(s.subjects[subject]), nil
+}
+
+// checkExists returns an error if a subject has no versions.
+func (s *State) checkExists(subject string, withDeleted bool) error {
+	if versions := s.subjects[subject]; len(versions) == 0 || !withDeleted && Latest(versions) == nil {
+		return errcode.New(errcode.UnknownSubject, "subject %q not found", subject)
+	}
+	return nil
 }
 
 // Version returns a version of a subject. [api.LatestVersion] never selects a soft-deleted one.
@@ -140,7 +149,7 @@ func (s *State) Version(subject string, number int32, withDeleted bool) (*Versio
 	if v != nil && (withDeleted || !v.Deleted) {
 		return v, nil
 	}
-	if _, err := s.Versions(subject, withDeleted); err != nil {
+	if err := s.checkExists(subject, withDeleted); err != nil {
 		return nil, err
 	}
 	return nil, errcode.New(errcode.UnknownVersion, "version %d of subject %q not found", number, subject)
@@ -165,22 +174,43 @@ func (s *State) position(key versionKey) (index int, found bool) {
 func (s *State) Uses(id int32, subject string) ([]*Version, error) {
 	uses := s.uses[id]
 	if subject != "" {
-		// Either list can have thousands of versions, and appends wait for this search.
-		shorter := uses
-		if len(s.subjects[subject]) < len(uses) {
-			shorter = s.subjects[subject]
-		}
-		uses = nil
-		for _, v := range shorter {
-			if v.ID == id && v.Subject == subject {
-				uses = append(uses, v)
-			}
-		}
+		uses = s.appendUses(nil, id, subject)
 	}
 	if len(uses) == 0 {
 		return nil, errcode.New(errcode.UnknownSchema, "schema %d not found", id)
 	}
 	return uses, nil
+}
+
+// appendUses appends the versions of a subject that have the schema with an id.
+func (s *State) appendUses(uses []*Version, id int32, subject string) []*Version {
+	// Either list can have thousands of versions, and appends wait for this search.
+	shorter := s.uses[id]
+	if len(s.subjects[subject]) < len(shorter) {
+		shorter = s.subjects[subject]
+	}
+	for _, v := range shorter {
+		if v.ID == id && v.Subject == subject {
+			uses = append(uses, v)
+		}
+	}
+	return uses
+}
+
+// similar returns versions of the candidate's subject in ascending order. They include all that have the candidate's
+// digest, or its normalized one.
+func (s *State) similar(c *Candidate) (versions []*Version) {
+	subject := c.request.Subject
+	for _, prefix := range c.schema.prefixes() {
+		if len(s.byDigest[prefix]) >= len(s.subjects[subject]) {
+			return s.subjects[subject]
+		}
+		for _, stored := range s.byDigest[prefix] {
+			versions = s.appendUses(versions, stored.id, subject)
+		}
+	}
+	slices.SortFunc(versions, func(a, b *Version) int { return cmp.Compare(a.Number, b.Number) })
+	return versions
 }
 
 // Referrers returns the versions, including soft-deleted ones, whose schemas refer directly to v.

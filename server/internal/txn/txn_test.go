@@ -3,6 +3,7 @@ package txn
 import (
 	"encoding/hex"
 	"fmt"
+	"maps"
 	"slices"
 	"testing"
 	"time"
@@ -170,7 +171,7 @@ func TestNextLeaderCommitsOffsets(t *testing.T) {
 		require.True(t, s.Unstable("g", groups.Partition{}))
 		_, err := s.finish(r, Committed)
 		require.NoError(t, err)
-		require.EqualValues(t, 2, s.Offsets("g")[groups.Partition{}].Next)
+		require.EqualValues(t, 2, maps.Collect(s.Offsets("g"))[groups.Partition{}].Next)
 	}
 	require.False(t, s.Unstable("g", groups.Partition{}))
 }
