@@ -12,8 +12,6 @@ import (
 	"strconv"
 	"strings"
 	"time"
-
-	"github.com/zue-log/zue/storage/batch"
 )
 
 // jobVariable is the environment variable that makes this program act as the load generator of a benchmark, in a child
@@ -28,17 +26,15 @@ type job struct {
 	ColdTopic  string // for "disturb" and "*-beside": the topic that is read while the producers run
 	Partitions int
 	Clients    int
-	Consumers  int         // for "raw-fetch" and "raw-tail": clients that each read all records
-	Size       int         // bytes in a value; at least 8
-	Rate       int         // records per second
-	Batch      int         // for "fill", "queue", "batches", "racks" and "raw-*": records in each batch
-	Take       int         // for "queue": records that a share consumer fetches at a time
-	Bytes      int64       // for "fill", "queue" and "raw-*": bytes to write; -bytes is the default and the maximum
-	Flush      bool        // set flush.messages=1 on the topic, so that Kafka syncs before it responds
-	Direct     bool        // create the topic with storage=direct
-	Bucket     string      // the URL of the bucket's proxy, if there is one
-	Codec      batch.Codec // for "raw-*"
-	Idempotent bool        // for "raw-*"; the other producers always are
+	Size       int    // bytes in a value; at least 8
+	Rate       int    // records per second
+	Batch      int    // for "fill", "queue", "batches", "racks" and "raw-*": records in each batch
+	Take       int    // for "queue": records that a share consumer fetches at a time
+	Bytes      int64  // for "fill", "queue" and "raw-*": bytes to write; -bytes is the default and the maximum
+	Flush      bool   // set flush.messages=1 on the topic, so that Kafka syncs before it responds
+	Direct     bool   // create the topic with storage=direct
+	Bucket     string // the URL of the bucket's proxy, if there is one
+	Raw        rawOptions
 	Duration   time.Duration
 	CA         caCertificate
 	Brokers    []string

@@ -175,22 +175,22 @@ var suites = []suite{
 
 // forRaw warms Kafka up with many small requests, which make the JVM compile soonest, and do not fill the disk.
 var forRaw = func() []*job {
-	small := job{Kind: "raw-tail", Clients: 1, Consumers: 1, Partitions: 3, Batch: 4}
+	small := job{Kind: "raw-tail", Clients: 1, Raw: rawOptions{Consumers: 1}, Partitions: 3, Batch: 4}
 	return []*job{&small, new(idempotent(compressed(small, batch.CodecLZ4))), new(compressed(small, batch.CodecZstd))}
 }()
 
 // rawJob returns a job of four producers or consumers, with batches of batchBytes before compression.
 func rawJob(kind string, batchBytes, partitions int) job {
-	return job{Kind: kind, Clients: 4, Consumers: 4, Partitions: partitions, Batch: batchBytes / eventSize}
+	return job{Kind: kind, Clients: 4, Raw: rawOptions{Consumers: 4}, Partitions: partitions, Batch: batchBytes / eventSize}
 }
 
 func compressed(j job, codec batch.Codec) job {
-	j.Codec = codec
+	j.Raw.Codec = codec
 	return j
 }
 
 func idempotent(j job) job {
-	j.Idempotent = true
+	j.Raw.Idempotent = true
 	return j
 }
 
@@ -206,7 +206,7 @@ func rawWorkload(name string, j job) workload {
 func rawFetchWorkload(name string, batchBytes, partitions, consumers int) workload {
 	fill := rawJob("raw-produce", batchBytes, partitions)
 	fill.Topic, fill.Bytes = name, 400_000_000
-	fetch := job{Kind: "raw-fetch", Topic: name, Consumers: consumers}
+	fetch := job{Kind: "raw-fetch", Topic: name, Raw: rawOptions{Consumers: consumers}}
 	return workload{name: "raw-" + name, job: fetch, warmUps: forRaw, before: []job{fill, fetch}, synced: true}
 }
 

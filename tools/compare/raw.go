@@ -30,6 +30,13 @@ const (
 	partitionMaxBytes = 1 << 20
 )
 
+// rawOptions are the fields of a job that only these clients have.
+type rawOptions struct {
+	Consumers  int // each of them reads all records
+	Codec      batch.Codec
+	Idempotent bool
+}
+
 // rawConn is a client's connection to the leader of some partitions.
 type rawConn struct {
 	conn       net.Conn
@@ -82,7 +89,7 @@ func (j *job) eventBatch() []byte {
 			1e9+rand.Int64N(9e9), rand.IntN(1e5), []string{"view", "like", "cart"}[rand.IntN(3)], rand.IntN(1e4),
 			100+rand.IntN(900), rand.Uint64())
 	}
-	body := must(batch.AppendCompressed(nil, records, time.Now().UnixMilli(), j.Codec))
+	body := must(batch.AppendCompressed(nil, records, time.Now().UnixMilli(), j.Raw.Codec))
 	return append(batch.AppendFrame(nil, 0, batch.Checksum(body), len(body)), body...)
 }
 
@@ -95,7 +102,7 @@ func (j *job) produceRequests(partitions []int32) func() []byte {
 	}
 	request := &kmsg.ProduceRequest{Version: 8, Acks: -1, TimeoutMillis: 60_000, Topics: []kmsg.ProduceRequestTopic{topic}}
 	encoded := rawFormatter.AppendRequest(nil, request, 0)
-	if !j.Idempotent {
+	if !j.Raw.Idempotent {
 		return func() []byte { return encoded }
 	}
 	c := j.connect()
@@ -211,11 +218,11 @@ func (j *job) measureBytes(run func() int64) {
 // rawProduce measures producers that write as fast as the brokers accept their batches.
 func (j *job) rawProduce() { j.measureBytes(j.rawProducers()) }
 
-// rawFetch measures j.Consumers consumers, each of which reads all of an existing topic again and again.
+// rawFetch measures j.Raw.Consumers consumers, each of which reads all of an existing topic again and again.
 func (j *job) rawFetch() {
 	var total atomic.Int64
 	var steps []func()
-	for _, c := range j.connectRaw(j.Consumers) {
+	for _, c := range j.connectRaw(j.Raw.Consumers) {
 		offsets := map[int32]int64{}
 		steps = append(steps, func() {
 			bytes, atEnd := c.fetch(j.Topic, offsets)
@@ -231,13 +238,13 @@ func (j *job) rawFetch() {
 	})
 }
 
-// rawTail measures the producers of rawProduce while j.Consumers consumers read each record as it arrives. The time
+// rawTail measures the producers of rawProduce while j.Raw.Consumers consumers read each record as it arrives. The time
 // ends when all consumers have all records, and each record counts once.
 func (j *job) rawTail() {
 	produce := j.rawProducers()
 	var produced atomic.Int64 // 0 until the producers have finished
 	tasks := []func(){func() { produced.Store(produce()) }}
-	for _, c := range j.connectRaw(j.Consumers) {
+	for _, c := range j.connectRaw(j.Raw.Consumers) {
 		tasks = append(tasks, func() {
 			offsets := map[int32]int64{}
 			for {
