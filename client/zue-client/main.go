@@ -17,6 +17,7 @@ import (
 
 	"github.com/zue-log/zue/client/zue-client/internal/cli"
 	"github.com/zue-log/zue/client/zue-client/internal/cluster"
+	_ "github.com/zue-log/zue/client/zue-client/internal/gc" // makes garbage collections rare
 	"github.com/zue-log/zue/client/zue-client/internal/groups"
 	"github.com/zue-log/zue/client/zue-client/internal/records"
 	"github.com/zue-log/zue/client/zue-client/internal/schemas"
