@@ -11,6 +11,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -206,12 +207,14 @@ func commandSection() section {
 
 // concurrently calls do with 0 to n-1.
 func (b *bench) concurrently(n int, do func(i int) error) {
+	began := time.Now()
 	var g errgroup.Group
 	g.SetLimit(4)
 	for i := range n {
 		g.Go(func() error { return do(i) })
 	}
 	b.check(g.Wait())
+	b.Logf("%d requests of the preparation took %v", n, time.Since(began))
 }
 
 func avroVersion(i int) string {
@@ -226,12 +229,14 @@ func fillLists(b *bench) {
 	}
 	b.write("topics", []byte(strings.Join(topics, "\n")))
 	b.shell("$zue topic create --stdin --partitions 4 <topics && echo x | $zue produce t0")
-	b.concurrently(scaled(3000), func(i int) error {
-		_, err := b.zue.ResetGroup(b.Context(),
-			api.Reset{Group: fmt.Sprint("g", i), Topic: topics[i%min(len(topics), 10)], To: "earliest", Create: true})
-		return err
-	})
 	b.kafka(func(c *kgo.Client) {
+		b.concurrently(scaled(3000), func(i int) error {
+			var offsets kadm.Offsets
+			for p := range int32(4) {
+				offsets.AddOffset(topics[i%min(len(topics), 10)], p, 0, -1)
+			}
+			return kadm.NewClient(c).CommitAllOffsets(b.Context(), fmt.Sprint("g", i), offsets)
+		})
 		b.concurrently(scaled(1000), func(i int) error {
 			r := kmsg.NewPtrInitProducerIDRequest()
 			r.TransactionalID, r.TransactionTimeoutMillis = new(fmt.Sprint("x", i)), 60_000
@@ -274,7 +279,7 @@ func listSection() section {
 	}}
 	for _, path := range []string{
 		"/metrics", "/v1/node/status", "/v1/transactions",
-		"/v1/groups?limit=50", "/v1/groups?limit=50&sort=status", "/v1/groups?limit=50&topic=t0", "/v1/groups/g0",
+		"/v1/groups?limit=50", "/v1/groups?limit=50&sort=lag", "/v1/groups?limit=50&topic=t0", "/v1/groups/g0",
 		"/v1/topics?limit=50", "/v1/topics?limit=50&sort=bytes", "/v1/topics/t0",
 		"/v1/subjects?limit=50", "/v1/subjects/old", "/subjects/old/versions/latest", "/subjects",
 	} {
