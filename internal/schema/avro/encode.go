@@ -27,7 +27,7 @@ func (s *schema) Encode(dst, json []byte, message string) ([]byte, error) {
 	if message != "" {
 		return nil, fmt.Errorf("message %q: only Protobuf schemas have messages", message)
 	}
-	v, err := parseRecordJSON(json)
+	v, err := parseJSON(json, 2*(format.MaxDepth+1), false) // each level may have the tag of a union
 	if err != nil {
 		return nil, err
 	}
@@ -54,11 +54,13 @@ func (e *encoder) text(text string) {
 	e.out = append(e.out, text...)
 }
 
+func isOneOf(v *value, kinds string) bool { return strings.IndexByte(kinds, byte(v.Kind)) >= 0 }
+
 func mismatch(n *node, v *value) error { return fmt.Errorf("expected %s, but found %s", n, v) }
 
 // value converts a value that is inside depth records, arrays and maps.
 func (e *encoder) value(n *node, v *value, depth int) error {
-	e.steps += 1 + (len(v.key)+len(v.text))/32
+	e.steps += 1 + (len(v.Key)+len(v.Text))/32
 	switch {
 	case e.exhausted():
 		return errTooExpensive
@@ -69,12 +71,12 @@ func (e *encoder) value(n *node, v *value, depth int) error {
 	case n.kind == "union":
 		return e.union(n, v, depth)
 	}
-	if usual, other := n.jsonForms(); !v.isOneOf(usual) && !v.isOneOf(other) {
+	if usual, other := n.jsonForms(); !isOneOf(v, usual) && !isOneOf(v, other) {
 		return mismatch(n, v)
 	}
 	switch n.kind {
 	case "boolean":
-		if v.kind == 't' {
+		if v.Kind == 't' {
 			e.out = append(e.out, 1)
 		} else {
 			e.out = append(e.out, 0)
@@ -82,16 +84,16 @@ func (e *encoder) value(n *node, v *value, depth int) error {
 	case "int", "long":
 		return e.integer(n, v)
 	case "float", "double":
-		if e.inDefault && v.kind == '"' {
+		if e.inDefault && v.Kind == '"' {
 			return mismatch(n, v)
 		}
 		return e.float(n, v)
 	case "string":
-		e.text(v.text)
+		e.text(v.Text)
 	case "bytes", "fixed":
 		return e.bytes(n, v)
 	case "enum":
-		i, ok := n.index[v.text]
+		i, ok := n.index[v.Text]
 		if !ok {
 			return fmt.Errorf("%s is not a symbol of %s", v, n)
 		}
@@ -113,13 +115,13 @@ func (n *node) bits() int {
 }
 
 func (e *encoder) integer(n *node, v *value) error {
-	if v.kind == '"' && !e.inDefault {
+	if v.Kind == '"' && !e.inDefault {
 		count, err := n.time.parse(v)
 		e.out = binary.AppendVarint(e.out, count)
 		return err
 	}
-	count, err := strconv.ParseInt(jsonscan.Integer(v.text), 10, n.bits())
-	if v.kind != '0' || err != nil {
+	count, err := strconv.ParseInt(jsonscan.Integer(v.Text), 10, n.bits())
+	if v.Kind != '0' || err != nil {
 		return fmt.Errorf("expected %s (a %d-bit integer), but found %s", n, n.bits(), v)
 	}
 	e.out = binary.AppendVarint(e.out, count)
@@ -127,19 +129,19 @@ func (e *encoder) integer(n *node, v *value) error {
 }
 
 func (e *encoder) float(n *node, v *value) error {
-	if v.kind == '"' && !isNonFinite(v.text) {
+	if v.Kind == '"' && !isNonFinite(v.Text) {
 		return mismatch(n, v)
 	}
-	f, err := strconv.ParseFloat(v.text, n.bits())
+	f, err := strconv.ParseFloat(v.Text, n.bits())
 	inRange := err == nil
 	// strconv takes up to a thousand times as long for a number with many digits, or outside the type's normal range.
 	subnormal := math.Abs(f) < 0x1p-1022 || n.kind == "float" && math.Abs(f) < 0x1p-126
-	if abnormal := subnormal || math.IsInf(f, 0); abnormal || len(v.text) > 17 {
-		exact, isNumber := jsonscan.ParseNumber(v.text)
+	if abnormal := subnormal || math.IsInf(f, 0); abnormal || len(v.Text) > 17 {
+		exact, isNumber := jsonscan.ParseNumber(v.Text)
 		if abnormal || len(exact.Digits) > 17 {
 			e.steps += min(max(exact.Exponent, -exact.Exponent, len(exact.Digits)), 500)
 		}
-		inRange = inRange && (isNumber || v.kind != '0')
+		inRange = inRange && (isNumber || v.Kind != '0')
 	}
 	if !inRange {
 		return fmt.Errorf("%s is out of range for a %s", v, n)
@@ -179,9 +181,9 @@ func (e *encoder) bytes(n *node, v *value) error {
 
 // latin1 converts a string in which each character stands for one byte.
 func latin1(v *value) ([]byte, error) {
-	data := make([]byte, 0, len(v.text))
-	for _, r := range v.text {
-		if r > 0xff || v.kind != '"' {
+	data := make([]byte, 0, len(v.Text))
+	for _, r := range v.Text {
+		if r > 0xff || v.Kind != '"' {
 			return nil, fmt.Errorf(`expected bytes as a string of the characters \u0000 to \u00FF, but found %s`, v)
 		}
 		data = append(data, byte(r))
@@ -190,10 +192,10 @@ func latin1(v *value) ([]byte, error) {
 }
 
 func (e *encoder) union(n *node, v *value, depth int) error {
-	i := n.plainBranch(v.kind)
-	if v.kind == '{' && len(v.items) == 1 {
-		if tagged, ok := n.index[v.items[0].key]; ok {
-			i, v = tagged, v.items[0]
+	i := n.plainBranch(v.Kind)
+	if v.Kind == '{' && len(v.Items) == 1 {
+		if tagged, ok := n.index[v.Items[0].Key]; ok {
+			i, v = tagged, v.Items[0]
 		}
 	}
 	if i < 0 {
@@ -224,12 +226,12 @@ func (e *encoder) unionDefault(n *node, v *value, depth int) error {
 
 func (e *encoder) record(n *node, v *value, depth int) error {
 	given := slices.Grow(make([]*value, 0, 16), len(n.fields))[:len(n.fields)]
-	for _, member := range v.items {
-		e.steps += 1 + len(member.key)/32
-		if i, ok := n.index[member.key]; ok {
+	for _, member := range v.Items {
+		e.steps += 1 + len(member.Key)/32
+		if i, ok := n.index[member.Key]; ok {
 			given[i] = member
 		} else if !e.inDefault {
-			return &fieldError{fmt.Sprintf("%.80s", member.key), fmt.Errorf("%s has no such field", n)}
+			return &fieldError{fmt.Sprintf("%.80s", member.Key), fmt.Errorf("%s has no such field", n)}
 		}
 	}
 	e.steps += len(given) / 64 // a union's default can try a record again and again, and fail at its first field
@@ -252,7 +254,7 @@ func (e *encoder) fillDefault(f field, depth int) error {
 		return errors.New("is missing, and has no default")
 	}
 	// Java reads "NaN" as a number only if it is the default of a float or double, not inside a union or an array.
-	if f.typ.isFloat() && isNonFinite(f.defaultValue.text) {
+	if f.typ.isFloat() && isNonFinite(f.defaultValue.Text) {
 		e.steps++
 		return e.float(f.typ, f.defaultValue)
 	}
@@ -268,16 +270,16 @@ func (e *encoder) fillDefault(f field, depth int) error {
 }
 
 func (e *encoder) collection(n *node, v *value, depth int) error {
-	if len(v.items) > 0 {
-		e.long(len(v.items))
+	if len(v.Items) > 0 {
+		e.long(len(v.Items))
 	}
-	for i, item := range v.items {
+	for i, item := range v.Items {
 		if n.kind == "map" {
-			e.text(item.key)
+			e.text(item.Key)
 		}
 		err := e.value(n.element, item, depth)
 		if err != nil && n.kind == "map" {
-			return &fieldError{fmt.Sprintf("[%.80q]", item.key), err}
+			return &fieldError{fmt.Sprintf("[%.80q]", item.Key), err}
 		}
 		if err != nil {
 			return &fieldError{fmt.Sprintf("[%d]", i), err}

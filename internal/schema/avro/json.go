@@ -7,48 +7,12 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/go-json-experiment/json/jsontext"
-
-	"github.com/zue-log/zue/internal/schema/format"
 	"github.com/zue-log/zue/internal/schema/jsonscan"
 )
 
-// value is parsed JSON that keeps the order of members and the digits of numbers.
-type value struct {
-	kind  jsontext.Kind
-	key   string   // if the value is a member of an object
-	text  string   // of a string, a number or a literal
-	items []*value // of an array or an object
-}
+type value = jsonscan.Value
 
-// absent stands for a member that an object does not have.
-var absent = &value{}
-
-func (v *value) get(key string) *value {
-	for _, member := range v.items {
-		if member.key == key {
-			return member
-		}
-	}
-	return absent
-}
-
-func (v *value) isOneOf(kinds string) bool { return strings.IndexByte(kinds, byte(v.kind)) >= 0 }
-
-// String describes the value for an error message.
-func (v *value) String() string {
-	switch v.kind {
-	case 0:
-		return "nothing"
-	case '{':
-		return "an object"
-	case '[':
-		return "an array"
-	case '"':
-		return fmt.Sprintf("%.80q", v.text)
-	}
-	return fmt.Sprintf("%.80s", v.text)
-}
+var absent = jsonscan.Absent
 
 var stringOrComment = regexp.MustCompile(`"(?:[^"\\]|\\.)*"|//[^\r\n]*|(?s:/\*.*?\*/)|(?s:(?:"|/\*).*)`)
 
@@ -63,34 +27,25 @@ func blankComments(text []byte) []byte {
 	})
 }
 
-// jsonReader builds the values of a schema or a record.
-type jsonReader struct {
-	*jsonscan.Reader
-	isSchema bool
-	maxDepth int
-	values   int
-	// A record's values are allocated chunkSize at a time. In a schema, a default would keep its whole chunk in memory.
-	chunkSize int
-	chunk     []value
-}
-
-func parseSchemaJSON(text []byte) (*value, error) {
-	r := jsonReader{isSchema: true, maxDepth: format.MaxDepth, chunkSize: 1}
-	return r.parse(text)
-}
-
-func parseRecordJSON(text []byte) (*value, error) {
-	r := jsonReader{
-		maxDepth:  2 * (format.MaxDepth + 1), // each level may have the tag of a union
-		chunkSize: min(bytes.Count(text, []byte(","))+2, 256),
-	}
-	return r.parse(text)
-}
-
-func (r *jsonReader) parse(text []byte) (*value, error) {
-	r.Reader = jsonscan.Open(text, r.isSchema)
+func parseJSON(text []byte, maxDepth int, allowDuplicateNames bool) (*value, error) {
+	r := jsonscan.Open(text, allowDuplicateNames)
 	defer r.Close()
-	v, err := r.read()
+	values := 0
+	v, err := r.ReadTree(func(isMember bool) error {
+		values++
+		if isMember {
+			values++ // the key
+		}
+		switch {
+		case values > maxValues:
+			return errTooManyValues
+		case r.StackDepth() > maxDepth:
+			return errTooDeep
+		case r.Kind == '0' && len(r.Text) > maxNumberBytes:
+			return fmt.Errorf("the number at offset %d is longer than %d bytes", r.InputOffset(), maxNumberBytes)
+		}
+		return nil
+	})
 	if err != nil {
 		return nil, fmt.Errorf("invalid JSON: %.300s", strings.TrimPrefix(err.Error(), "jsontext: "))
 	}
@@ -98,68 +53,6 @@ func (r *jsonReader) parse(text []byte) (*value, error) {
 		return nil, fmt.Errorf("invalid JSON: unexpected text after offset %d", r.InputOffset())
 	}
 	return v, nil
-}
-
-func (r *jsonReader) read() (*value, error) {
-	if err := r.Next(); err != nil {
-		return nil, err
-	}
-	if len(r.chunk) == 0 {
-		r.chunk = make([]value, r.chunkSize)
-	}
-	v := &r.chunk[0]
-	r.chunk = r.chunk[1:]
-	v.kind, v.text = r.Kind, r.Text
-	r.values++
-	switch {
-	case r.values > maxValues:
-		return nil, errTooManyValues
-	case r.StackDepth() > r.maxDepth:
-		return nil, errTooDeep
-	case v.kind == '0' && len(v.text) > maxNumberBytes:
-		return nil, fmt.Errorf("the number at offset %d is longer than %d bytes", r.InputOffset(), maxNumberBytes)
-	case v.kind == '{' || v.kind == '[':
-		return v, r.readItems(v)
-	}
-	return v, nil
-}
-
-func (r *jsonReader) readItems(v *value) error {
-	items := make([]*value, 0, 16)
-	for kind := r.PeekKind(); kind != '}' && kind != ']'; kind = r.PeekKind() {
-		var key string
-		if v.kind == '{' {
-			if err := r.Next(); err != nil {
-				return err
-			}
-			key = r.Text
-			r.values++
-		}
-		item, err := r.read()
-		if err != nil {
-			return err
-		}
-		item.key = key
-		items = append(items, item)
-	}
-	if r.isSchema && v.kind == '{' {
-		items = withoutRepeatedKeys(items)
-	}
-	v.items = make([]*value, len(items))
-	copy(v.items, items)
-	return r.Next()
-}
-
-// withoutRepeatedKeys gives a repeated key its first position and its last value, as Java does in a schema.
-func withoutRepeatedKeys(members []*value) []*value {
-	positions := map[string]int{}
-	for _, member := range members {
-		if _, ok := positions[member.key]; !ok {
-			positions[member.key] = len(positions)
-		}
-		members[positions[member.key]] = member
-	}
-	return members[:len(positions)]
 }
 
 // appendQuoted appends valid UTF-8 as a JSON string, with the same escapes as Java.

@@ -39,12 +39,12 @@ var timeTypes = map[string]*timeType{
 
 // parseLogicalType ignores a logical type that is unknown or invalid, as the specification demands.
 func (n *node) parseLogicalType() {
-	logical := n.source.get("logicalType").text
+	logical := n.source.Get("logicalType").Text
 	var valid bool
 	switch logical {
 	case "decimal":
-		n.precision = naturalNumber(n.source.get("precision"))
-		if scale := n.source.get("scale"); scale != absent {
+		n.precision = naturalNumber(n.source.Get("precision"))
+		if scale := n.source.Get("scale"); scale != absent {
 			n.scale = naturalNumber(scale)
 		}
 		fits := n.kind == "bytes" || float64(n.precision) <= math.Log10(2)*(8*float64(n.size)-1)
@@ -77,7 +77,7 @@ func (t *timeType) time(count int64) (time.Time, bool) {
 }
 
 func (t *timeType) parse(v *value) (int64, error) {
-	at, err := time.Parse(t.layout, v.text)
+	at, err := time.Parse(t.layout, v.Text)
 	if err != nil {
 		example := time.Date(2026, 12, 31, 23, 59, 0, 0, time.UTC).Format(t.layout)
 		return 0, fmt.Errorf("expected a number or a text such as %q, but found %s", example, v)
@@ -90,7 +90,7 @@ func (t *timeType) parse(v *value) (int64, error) {
 		count = at.Unix()*perSecond + int64(at.Nanosecond())/int64(t.unit)
 	}
 	// time.Parse silently drops the digits after the ninth.
-	fraction := v.text[strings.IndexAny(v.text, ".,")+1:]
+	fraction := v.Text[strings.IndexAny(v.Text, ".,")+1:]
 	digits := len(fraction) - len(strings.TrimLeft(fraction, "0123456789"))
 	if back, _ := t.time(count); !back.Equal(at) || digits > 9 {
 		return 0, fmt.Errorf("%s is out of range, or more precise than %v", v, t.unit)
@@ -121,7 +121,7 @@ func (n *node) decimalText(data []byte) (string, error) {
 
 // decimalBytes is the reverse of decimalText.
 func (n *node) decimalBytes(v *value) ([]byte, error) {
-	parsed, isNumber := jsonscan.ParseNumber(v.text)
+	parsed, isNumber := jsonscan.ParseNumber(v.Text)
 	digits, fits := parsed.Scaled(n.scale, n.precision)
 	if !isNumber || !fits {
 		return nil, fmt.Errorf("expected a decimal with precision %d and scale %d, but found %s",

@@ -51,7 +51,7 @@ func (p *parser) parseText(text string) error {
 	if !jsontext.Value(data).IsValid() {
 		data = blankComments(data)
 	}
-	v, err := parseSchemaJSON(data)
+	v, err := parseJSON(data, format.MaxDepth, true)
 	if err != nil {
 		return err
 	}
@@ -72,16 +72,16 @@ func (p *parser) parseText(text string) error {
 
 // parseType parses a type inside the namespace space.
 func (p *parser) parseType(v *value, space string) (*node, error) {
-	switch v.kind {
+	switch v.Kind {
 	case '"':
-		return p.lookUp(v.text, space)
+		return p.lookUp(v.Text, space)
 	case '[':
 		return p.parseUnion(v, space)
 	case '{':
 	default:
 		return nil, fmt.Errorf("a type must be a name, an object or an array, but found %s", v)
 	}
-	kind, err := parseName(v.get("type"), `"type"`)
+	kind, err := parseName(v.Get("type"), `"type"`)
 	if err != nil {
 		return nil, err
 	}
@@ -90,7 +90,7 @@ func (p *parser) parseType(v *value, space string) (*node, error) {
 	case kind == "record" || kind == "error" || kind == "enum" || kind == "fixed":
 		return p.define(n, space)
 	case kind == "array" || kind == "map":
-		element := v.get(elementKey[kind])
+		element := v.Get(elementKey[kind])
 		if element == absent {
 			return nil, fmt.Errorf("the %s has no %q", kind, elementKey[kind])
 		}
@@ -138,12 +138,12 @@ func (p *parser) declare(id name) (*node, error) {
 
 // define parses the named type n.source into n, and returns the node that all uses of the type share.
 func (p *parser) define(n *node, space string) (*node, error) {
-	text, err := parseName(n.source.get("name"), `the "name" of the `+n.kind)
+	text, err := parseName(n.source.Get("name"), `the "name" of the `+n.kind)
 	if err != nil {
 		return nil, err
 	}
-	if namespace := n.source.get("namespace"); namespace.kind == '"' {
-		space = namespace.text
+	if namespace := n.source.Get("namespace"); namespace.Kind == '"' {
+		space = namespace.Text
 	}
 	shared, err := p.declare(qualify(text, space))
 	if err != nil {
@@ -185,28 +185,28 @@ func (p *parser) parseBody(n *node) error {
 	case "enum":
 		return parseSymbols(n)
 	}
-	n.size = naturalNumber(n.source.get("size"))
+	n.size = naturalNumber(n.source.Get("size"))
 	if n.size < 0 {
-		return fmt.Errorf(`%s: "size" must be a number of bytes, but found %s`, n, n.source.get("size"))
+		return fmt.Errorf(`%s: "size" must be a number of bytes, but found %s`, n, n.source.Get("size"))
 	}
 	n.parseLogicalType()
 	return nil
 }
 
 func (p *parser) parseFields(n *node) error {
-	fields := n.source.get("fields")
-	if fields.kind != '[' {
+	fields := n.source.Get("fields")
+	if fields.Kind != '[' {
 		return fmt.Errorf(`%s: "fields" must be an array, but found %s`, n, fields)
 	}
-	for _, v := range fields.items {
-		text, err := parseName(v.get("name"), `the "name" of a field`)
+	for _, v := range fields.Items {
+		text, err := parseName(v.Get("name"), `the "name" of a field`)
 		if err != nil {
 			return fmt.Errorf("%s: %w", n, err)
 		}
 		if err := n.addToIndex(text, "field"); err != nil {
 			return err
 		}
-		f := field{name: text, source: v, defaultValue: v.get("default")}
+		f := field{name: text, source: v, defaultValue: v.Get("default")}
 		if err := p.parseField(&f, n.name.space); err != nil {
 			return &fieldError{text, err}
 		}
@@ -216,28 +216,28 @@ func (p *parser) parseFields(n *node) error {
 }
 
 func (p *parser) parseField(f *field, space string) (err error) {
-	f.typ, err = p.parseType(f.source.get("type"), space)
+	f.typ, err = p.parseType(f.source.Get("type"), space)
 	if err != nil {
 		return err
 	}
-	order := f.source.get("order")
-	if order != absent && !slices.Contains([]string{"ascending", "descending", "ignore"}, strings.ToLower(order.text)) {
+	order := f.source.Get("order")
+	if order != absent && !slices.Contains([]string{"ascending", "descending", "ignore"}, strings.ToLower(order.Text)) {
 		return fmt.Errorf(`"order" must be "ascending", "descending" or "ignore", but found %s`, order)
 	}
 	// Java converts a default such as "1.5" to a number.
-	if v := f.defaultValue; f.typ.isFloat() && v.kind == '"' && !isNonFinite(v.text) {
-		parsed, ok := jsonscan.ParseNumber(strings.TrimPrefix(strings.TrimSpace(v.text), "+"))
+	if v := f.defaultValue; f.typ.isFloat() && v.Kind == '"' && !isNonFinite(v.Text) {
+		parsed, ok := jsonscan.ParseNumber(strings.TrimPrefix(strings.TrimSpace(v.Text), "+"))
 		if !ok {
 			return fmt.Errorf("the default %s is not a number", v)
 		}
-		f.defaultValue = &value{kind: '0', text: javaDouble(parsed)}
+		f.defaultValue = &value{Kind: '0', Text: javaDouble(parsed)}
 	}
 	f.aliases, err = parseAliases(f.source)
 	return err
 }
 
 func parseSymbols(n *node) (err error) {
-	n.symbols, err = parseNames(n.source.get("symbols"), `"symbols"`)
+	n.symbols, err = parseNames(n.source.Get("symbols"), `"symbols"`)
 	if err != nil {
 		return fmt.Errorf("%s: %w", n, err)
 	}
@@ -246,9 +246,9 @@ func parseSymbols(n *node) (err error) {
 			return err
 		}
 	}
-	symbol := n.source.get("default")
-	n.hasDefault = symbol.kind == '"'
-	if n.hasDefault && !slices.Contains(n.symbols, symbol.text) {
+	symbol := n.source.Get("default")
+	n.hasDefault = symbol.Kind == '"'
+	if n.hasDefault && !slices.Contains(n.symbols, symbol.Text) {
 		return fmt.Errorf("%s: the default %s is not one of the symbols", n, symbol)
 	}
 	return nil
@@ -256,8 +256,8 @@ func parseSymbols(n *node) (err error) {
 
 func (p *parser) parseUnion(v *value, space string) (*node, error) {
 	n := &node{kind: "union", tag: "union"}
-	for _, item := range v.items {
-		if item.kind == '[' {
+	for _, item := range v.Items {
+		if item.Kind == '[' {
 			return nil, errors.New("a union cannot contain another union directly")
 		}
 		branch, err := p.parseType(item, space)
@@ -285,22 +285,22 @@ func (n *node) addToIndex(key, what string) error {
 }
 
 func parseName(v *value, what string) (string, error) {
-	if v.kind != '"' {
+	if v.Kind != '"' {
 		return "", fmt.Errorf("%s must be a string, but found %s", what, v)
 	}
-	if len(v.text) > maxNameBytes {
+	if len(v.Text) > maxNameBytes {
 		return "", fmt.Errorf("the name %s is longer than %d bytes", v, maxNameBytes)
 	}
-	return v.text, nil
+	return v.Text, nil
 }
 
 func parseNames(v *value, what string) (names []string, err error) {
-	if v.kind != '[' {
+	if v.Kind != '[' {
 		return nil, fmt.Errorf("%s must be an array, but found %s", what, v)
 	}
-	names = make([]string, len(v.items))
+	names = make([]string, len(v.Items))
 	what = "each of the " + what
-	for i, item := range v.items {
+	for i, item := range v.Items {
 		names[i], err = parseName(item, what)
 		if err != nil {
 			return nil, err
@@ -310,7 +310,7 @@ func parseNames(v *value, what string) (names []string, err error) {
 }
 
 func parseAliases(definition *value) ([]string, error) {
-	v := definition.get("aliases")
+	v := definition.Get("aliases")
 	if v == absent {
 		return nil, nil
 	}
@@ -329,8 +329,8 @@ func distinct[T comparable](items []T) []T {
 
 // naturalNumber returns a negative number unless v is an integer from 0 to 2^31-1.
 func naturalNumber(v *value) int {
-	n, err := strconv.ParseInt(v.text, 10, 32)
-	if v.kind != '0' || err != nil {
+	n, err := strconv.ParseInt(v.Text, 10, 32)
+	if v.Kind != '0' || err != nil {
 		return -1
 	}
 	return int(n)

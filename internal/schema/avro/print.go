@@ -155,13 +155,13 @@ func (p *printer) definition(n *node, space string) {
 	if p.normalize {
 		p.member("type", n.kind)
 	} else {
-		p.member("type", n.source.get("type").text) // a record may be an "error"
+		p.member("type", n.source.Get("type").Text) // a record may be an "error"
 	}
 	p.member("name", n.name.short)
 	if n.name.space != space {
 		p.member("namespace", n.name.space)
 	}
-	if doc := n.source.get("doc"); doc.text != "" || !p.normalize {
+	if doc := n.source.Get("doc"); doc.Text != "" || !p.normalize {
 		p.doc(doc)
 	}
 	switch n.kind {
@@ -175,7 +175,7 @@ func (p *printer) definition(n *node, space string) {
 	case "enum":
 		p.list("symbols", n.symbols)
 		if n.hasDefault {
-			p.member("default", n.source.get("default").text)
+			p.member("default", n.source.Get("default").Text)
 		}
 	case "fixed":
 		p.key("size")
@@ -187,8 +187,8 @@ func (p *printer) definition(n *node, space string) {
 }
 
 func (p *printer) doc(doc *value) {
-	if doc.kind == '"' && !p.outline {
-		p.member("doc", doc.text)
+	if doc.Kind == '"' && !p.outline {
+		p.member("doc", doc.Text)
 	}
 }
 
@@ -219,12 +219,12 @@ func (p *printer) field(f field, space string) {
 	p.member("name", f.name)
 	p.key("type")
 	p.typ(f.typ, space)
-	p.doc(f.source.get("doc"))
+	p.doc(f.source.Get("doc"))
 	if f.defaultValue != absent {
 		p.key("default")
 		p.value(f.defaultValue, f.typ)
 	}
-	if order := strings.ToLower(f.source.get("order").text); order != "" && order != "ascending" {
+	if order := strings.ToLower(f.source.Get("order").Text); order != "" && order != "ascending" {
 		p.member("order", order)
 	}
 	if p.normalize {
@@ -234,7 +234,7 @@ func (p *printer) field(f field, space string) {
 		p.list("aliases", f.aliases)
 	}
 	for _, property := range p.members(f.source, fieldKeys) {
-		p.key(property.key)
+		p.key(property.Key)
 		p.value(property, untyped)
 	}
 	p.close('}')
@@ -242,11 +242,11 @@ func (p *printer) field(f field, space string) {
 
 // members returns the members of an object in the order in which they are printed.
 func (p *printer) members(object *value, except []string) []*value {
-	members := slices.DeleteFunc(slices.Clone(object.items), func(v *value) bool {
-		return slices.Contains(except, v.key)
+	members := slices.DeleteFunc(slices.Clone(object.Items), func(v *value) bool {
+		return slices.Contains(except, v.Key)
 	})
 	if p.normalize {
-		slices.SortFunc(members, func(a, b *value) int { return cmp.Compare(a.key, b.key) })
+		slices.SortFunc(members, func(a, b *value) int { return cmp.Compare(a.Key, b.Key) })
 	}
 	return members
 }
@@ -258,15 +258,15 @@ func (p *printer) properties(n *node) {
 	}
 	var first, rest []*value
 	for _, v := range p.members(n.source, reserved) {
-		ofDecimal := n.logical == "decimal" && (v.key == "precision" || v.key == "scale" && n.scale != 0)
-		if p.normalize && n.logical != "" && (v.key == "logicalType" || ofDecimal) {
+		ofDecimal := n.logical == "decimal" && (v.Key == "precision" || v.Key == "scale" && n.scale != 0)
+		if p.normalize && n.logical != "" && (v.Key == "logicalType" || ofDecimal) {
 			first = append(first, v)
 		} else {
 			rest = append(rest, v)
 		}
 	}
 	for _, v := range append(first, rest...) {
-		p.key(v.key)
+		p.key(v.Key)
 		p.value(v, untyped)
 	}
 }
@@ -278,20 +278,20 @@ func (p *printer) value(v *value, n *node) {
 	if len(n.branches) > 0 {
 		n = n.branches[0]
 	}
-	switch v.kind {
+	switch v.Kind {
 	case '"':
-		p.quote(v.text)
+		p.quote(v.Text)
 	case '[':
 		p.open("[")
-		for _, item := range v.items {
+		for _, item := range v.Items {
 			p.value(item, cmp.Or(n.element, untyped))
 		}
 		p.close(']')
 	case '{':
 		p.open("{")
 		for _, member := range p.members(v, nil) {
-			p.key(member.key)
-			if i, ok := n.index[member.key]; ok && n.kind == "record" {
+			p.key(member.Key)
+			if i, ok := n.index[member.Key]; ok && n.kind == "record" {
 				p.value(member, n.fields[i].typ)
 			} else {
 				p.value(member, cmp.Or(n.element, untyped))
@@ -299,7 +299,7 @@ func (p *printer) value(v *value, n *node) {
 		}
 		p.close('}')
 	default:
-		text := v.text
+		text := v.Text
 		isDouble := strings.ContainsAny(text, ".eE") || p.normalize && n.isFloat()
 		if parsed, ok := jsonscan.ParseNumber(text); ok && isDouble {
 			text = javaDouble(parsed)

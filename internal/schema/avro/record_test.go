@@ -126,7 +126,7 @@ func TestEncodeErrors(t *testing.T) {
 func TestSlowNumbersCostSteps(t *testing.T) {
 	for _, c := range [][2]string{{"float", "1e-300"}, {"float", "1e300"}, {"double", strings.Repeat("1", 300)}} {
 		var e encoder
-		_ = e.float(primitives[c[0]], &value{kind: '0', text: c[1]}) // a union's default continues after an error
+		_ = e.float(primitives[c[0]], &value{Kind: '0', Text: c[1]}) // a union's default continues after an error
 		assert.GreaterOrEqual(t, e.steps, 300, c)
 	}
 }

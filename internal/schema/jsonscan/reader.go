@@ -1,4 +1,4 @@
-// Package jsonscan reads the tokens and numbers of JSON for all schema languages, with few allocations.
+// Package jsonscan reads the tokens, numbers and trees of JSON for all schema languages, with few allocations.
 package jsonscan
 
 import (
@@ -21,9 +21,10 @@ type Reader struct {
 	Kind      jsontext.Kind
 	Raw, Text string
 
-	buffer bytes.Buffer // the only io.Reader from which the decoder does not copy
-	input  []byte
-	source string // the copy of input, which the first call of Next makes
+	allowDuplicateNames bool
+	buffer              bytes.Buffer // the only io.Reader from which the decoder does not copy
+	input               []byte
+	source              string // the copy of input, which the first call of Next makes
 }
 
 var readers = sync.Pool{New: func() any { return new(Reader) }}
@@ -31,7 +32,7 @@ var readers = sync.Pool{New: func() any { return new(Reader) }}
 // Open returns a reader for text, which must not change until the reader is closed.
 func Open(text []byte, allowDuplicateNames bool) *Reader {
 	r := readers.Get().(*Reader)
-	r.input, r.source = text, ""
+	r.input, r.source, r.allowDuplicateNames = text, "", allowDuplicateNames
 	r.buffer = *bytes.NewBuffer(text)
 	r.Reset(&r.buffer, jsontext.AllowDuplicateNames(allowDuplicateNames))
 	return r

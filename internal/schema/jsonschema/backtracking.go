@@ -1,7 +1,6 @@
 package jsonschema
 
 import (
-	"fmt"
 	"regexp"
 	"strings"
 	"time"
@@ -44,13 +43,4 @@ func compileBacktracking(text string, length *budget) *regexp2.Regexp {
 	}
 	compiled.MatchTimeout = maxBacktrackingTime
 	return compiled
-}
-
-// backtrackingError says that a pattern has exceeded a limit. The library's interface for patterns has no errors, and
-// a mere mismatch would make a record valid inside "not". So the error travels to [validate] as a panic.
-type backtrackingError struct{ pattern string }
-
-func (e backtrackingError) Error() string {
-	return fmt.Sprintf("the record cannot be validated, because the pattern %.200q needs too much time or memory for it",
-		e.pattern)
 }

@@ -199,11 +199,6 @@ func buildGraph(compiled *lib.Schema, d *documents) (*node, error) {
 		}
 		seal(n)
 	}
-	for _, n := range b.queue {
-		// Validation must take the path whose cost was estimated, on which each reference has a fixed target.
-		n.source.RecursiveAnchor = false
-		n.source.DynamicAnchor = ""
-	}
 	heights := map[*node]int{}
 	for _, n := range b.queue {
 		if height(n, 0, heights) > format.MaxDepth {
@@ -263,8 +258,7 @@ func (b *builder) parts(s *lib.Schema) []*node {
 		return []*node{nothing}
 	}
 	if s.Ref != nil && s.DraftVersion < 2019 {
-		s.Const = nil // these drafts ignore all keywords next to $ref, but the library would check this one
-		return b.list(s.Ref)
+		return b.list(s.Ref) // these drafts ignore all keywords next to $ref
 	}
 	var parts []*node
 	if own := b.keywords(s); own != nil {
@@ -336,7 +330,6 @@ func (b *builder) keywords(s *lib.Schema) *node {
 		// The library does not check imports whose URL is at json-schema.org, and would divide by zero.
 		b.err = fmt.Errorf("multipleOf %s: must be greater than 0", decimal(s.MultipleOf))
 	}
-	k.takeOver(s)
 
 	n := &node{op: opKeywords, source: s, keywords: k}
 	for _, name := range sortedKeys(k.dependentSchemas) {

@@ -24,110 +24,66 @@ const (
 	maxValues = 100_000
 )
 
-// orderedObject is a JSON object that remembers the order of its members.
-type orderedObject struct {
-	names  []string
-	values map[string]any
-}
+var errTooDeep = fmt.Errorf("nested more than %d levels deep", format.MaxDepth)
 
-// jsonReader converts JSON to nil, bool, string, json.Number, []any and map[string]any.
+// jsonReader reads schemas and records within their limits.
 type jsonReader struct {
-	*jsonscan.Reader
-	keepOrder       bool // return an orderedObject instead of a map
 	allowDuplicates bool // of two members with one name, keep the position of the first and the value of the last
 	values          int  // how many values all calls have read
 }
 
-func (r *jsonReader) read(text []byte) (any, error) {
-	r.Reader = jsonscan.Open(text, true) // object finds duplicate names in its own map
+func (j *jsonReader) readTree(text []byte) (*jsonscan.Value, error) {
+	r := jsonscan.Open(text, j.allowDuplicates)
 	defer r.Close()
-	if err := r.next(); err != nil {
-		return nil, jsonError(&r.Decoder, err)
-	}
-	value, err := r.value()
+	tree, err := r.ReadTree(func(bool) error {
+		j.values++
+		switch {
+		case r.StackDepth() > format.MaxDepth:
+			return errTooDeep
+		case j.values > maxValues:
+			return fmt.Errorf("more than %d values", maxValues)
+		case r.Kind == '0':
+			return checkNumber(r.Text)
+		}
+		return nil
+	})
 	if err != nil {
 		return nil, jsonError(&r.Decoder, err)
 	}
-	return value, expectEnd(r.Reader)
+	return tree, expectEnd(r)
 }
 
-// value converts the value whose first token has just been read.
-func (r *jsonReader) value() (any, error) {
-	r.values++
-	if r.values > maxValues {
-		return nil, fmt.Errorf("more than %d values", maxValues)
+func (j *jsonReader) read(text []byte) (any, error) {
+	tree, err := j.readTree(text)
+	if err != nil {
+		return nil, err
 	}
-	switch r.Kind {
+	return plain(tree), nil
+}
+
+// plain converts JSON to nil, bool, string, json.Number, []any and map[string]any, which the library needs.
+func plain(v *jsonscan.Value) any {
+	switch v.Kind {
 	case '{':
-		return r.object()
+		object := make(map[string]any, len(v.Items))
+		for _, member := range v.Items {
+			object[member.Key] = plain(member)
+		}
+		return object
 	case '[':
-		return r.array()
+		items := make([]any, len(v.Items))
+		for i, item := range v.Items {
+			items[i] = plain(item)
+		}
+		return items
 	case '"':
-		return r.Text, nil
+		return v.Text
 	case '0':
-		return canonicalNumber(r.Text)
+		return canonicalNumber(v.Text)
 	case 't', 'f':
-		return r.Kind == 't', nil
+		return v.Kind == 't'
 	}
-	return nil, nil
-}
-
-func (r *jsonReader) array() (any, error) {
-	items := []any{}
-	for {
-		if err := r.next(); err != nil || r.Kind == ']' {
-			return items, err
-		}
-		item, err := r.value()
-		if err != nil {
-			return nil, err
-		}
-		items = append(items, item)
-	}
-}
-
-func (r *jsonReader) object() (any, error) {
-	object := orderedObject{values: map[string]any{}}
-	for {
-		if err := r.next(); err != nil {
-			return nil, err
-		}
-		if r.Kind == '}' {
-			break
-		}
-		name := r.Text
-		_, seen := object.values[name]
-		if seen && !r.allowDuplicates {
-			return nil, &jsontext.SyntacticError{
-				ByteOffset: r.InputOffset() - int64(len(r.Raw)), JSONPointer: r.StackPointer(), Err: jsontext.ErrDuplicateName,
-			}
-		}
-		if r.keepOrder && !seen {
-			object.names = append(object.names, name)
-		}
-		if err := r.next(); err != nil {
-			return nil, err
-		}
-		value, err := r.value()
-		if err != nil {
-			return nil, err
-		}
-		object.values[name] = value
-	}
-	if r.keepOrder {
-		return object, nil
-	}
-	return object.values, nil
-}
-
-func (r *jsonReader) next() error { return checkDepth(r.Reader, r.Next()) }
-
-// checkDepth returns err, which is the result of reading a token, unless that token is nested too deeply.
-func checkDepth(r *jsonscan.Reader, err error) error {
-	if r.StackDepth() > format.MaxDepth {
-		return fmt.Errorf("nested more than %d levels deep", format.MaxDepth)
-	}
-	return err
+	return nil
 }
 
 func expectEnd(r *jsonscan.Reader) error {
@@ -168,13 +124,19 @@ func splitNumber(text string) (sign, digits string, scale int) {
 	return sign, digits, len(fraction) - int(exponent)
 }
 
+func checkNumber(text string) error {
+	_, digits, scale := splitNumber(text)
+	if magnitude := len(digits) - 1 - scale; len(digits) > maxDigits || max(magnitude, -magnitude) > maxDigits {
+		return fmt.Errorf("number %.40s: its digits and its exponent are limited to %d", text, maxDigits)
+	}
+	return nil
+}
+
 // canonicalNumber spells a valid JSON number as Java's BigDecimal does, which keeps all digits: 1.50e3 is 1.50E+3.
-func canonicalNumber(text string) (json.Number, error) {
+func canonicalNumber(text string) json.Number {
 	sign, digits, scale := splitNumber(text)
 	magnitude := len(digits) - 1 - scale // the power of ten of the first digit
 	switch {
-	case len(digits) > maxDigits || max(magnitude, -magnitude) > maxDigits:
-		return "", fmt.Errorf("number %.40s: its digits and its exponent are limited to %d", text, maxDigits)
 	case scale == 0:
 	case scale < 0 || magnitude < -6:
 		digits = fmt.Sprintf("%sE%+d", strings.TrimSuffix(digits[:1]+"."+digits[1:], "."), magnitude)
@@ -183,19 +145,36 @@ func canonicalNumber(text string) (json.Number, error) {
 	default:
 		digits = "0." + strings.Repeat("0", -magnitude-1) + digits
 	}
-	return json.Number(sign + digits), nil
+	return json.Number(sign + digits)
 }
 
-// appendJSON writes a value without white space. It sorts the members of a map, but not of an orderedObject.
+// appendTree writes a value without white space, and keeps the order of its members.
+func appendTree(dst []byte, v *jsonscan.Value) []byte {
+	if v.Kind != '{' && v.Kind != '[' {
+		return appendJSON(dst, plain(v))
+	}
+	dst = append(dst, byte(v.Kind))
+	for _, item := range v.Items {
+		if v.Kind == '{' {
+			dst = append(appendString(dst, item.Key), ':')
+		}
+		dst = append(appendTree(dst, item), ',')
+	}
+	dst = bytes.TrimSuffix(dst, []byte(","))
+	if v.Kind == '{' {
+		return append(dst, '}')
+	}
+	return append(dst, ']')
+}
+
+// appendJSON writes a value without white space, and sorts its members.
 func appendJSON(dst []byte, value any) []byte {
 	switch value := value.(type) {
 	case map[string]any:
-		return appendJSON(dst, orderedObject{sortedKeys(value), value})
-	case orderedObject:
 		dst = append(dst, '{')
-		for _, name := range value.names {
+		for _, name := range sortedKeys(value) {
 			dst = append(appendString(dst, name), ':')
-			dst = append(appendJSON(dst, value.values[name]), ',')
+			dst = append(appendJSON(dst, value[name]), ',')
 		}
 		return append(bytes.TrimSuffix(dst, []byte(",")), '}')
 	case []any:
@@ -216,9 +195,9 @@ func appendJSON(dst []byte, value any) []byte {
 
 // appendString quotes text as Confluent does, which unlike Go's libraries writes hexadecimal digits in upper case.
 func appendString(dst []byte, text string) []byte {
-	plain := jsonscan.PlainPrefix(text)
-	dst = append(append(dst, '"'), text[:plain]...)
-	for _, c := range []byte(text[plain:]) {
+	prefix := jsonscan.PlainPrefix(text)
+	dst = append(append(dst, '"'), text[:prefix]...)
+	for _, c := range []byte(text[prefix:]) {
 		if i := strings.IndexByte("\"\\\b\f\n\r\t", c); i >= 0 {
 			dst = append(dst, '\\', `"\bfnrt`[i])
 		} else if c < ' ' {
@@ -242,9 +221,11 @@ func compact(text []byte) ([]byte, error) {
 	r := jsonscan.Open(text, true)
 	defer r.Close()
 	for {
-		_, err := r.ReadToken()
-		if err := checkDepth(r, err); err != nil {
+		if _, err := r.ReadToken(); err != nil {
 			return nil, jsonError(&r.Decoder, err)
+		}
+		if r.StackDepth() > format.MaxDepth {
+			return nil, jsonError(&r.Decoder, errTooDeep)
 		}
 		kind, tokens := r.StackIndex(r.StackDepth())
 		if kind == 0 {

@@ -254,3 +254,26 @@ func TestJudge(t *testing.T) {
 	require.Greater(t, min(compatible, refused), *judgePairs/2)
 	require.Greater(t, records, 20*compatible)
 }
+
+// Encode must accept exactly the records that the library accepts.
+func TestValidationAgainstLibrary(t *testing.T) {
+	results := map[bool]int{}
+	for seed := range 600 {
+		g := generator{rand.New(rand.NewPCG(78, uint64(seed))), seed%2 == 0}
+		root := g.schema(2 + g.IntN(2))
+		if seed%4 == 0 {
+			root = object{"anyOf": []any{root, g.schema(2)}, g.pick("unevaluatedProperties unevaluatedItems"): g.schema(1)}
+		}
+		s := g.compile(t, root, g.schema(1))
+		if s == nil {
+			continue
+		}
+		for range 50 {
+			record := g.value(3)
+			_, err := s.Encode(nil, appendJSON(nil, record), "")
+			require.Equal(t, s.plain.Validate(record) == nil, err == nil, "%s: %v: %v", s.Canonical(), record, err)
+			results[err == nil]++
+		}
+	}
+	require.Greater(t, min(results[true], results[false]), 5000)
+}

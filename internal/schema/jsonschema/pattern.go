@@ -26,17 +26,10 @@ type pattern struct {
 // String implements the library's Regexp.
 func (p *pattern) String() string { return p.text }
 
-// MatchString implements the library's Regexp. A pattern that cannot be evaluated matches nothing, so callers must
-// check for that case first. If p.backtracking is set, it may panic with a [backtrackingError].
+// MatchString implements the library's Regexp. A pattern that Go cannot evaluate matches nothing, so callers must
+// check for that case first.
 func (p *pattern) MatchString(text string) bool {
-	if p.backtracking == nil {
-		return p.compiled != nil && p.compiled.MatchString(text)
-	}
-	matches, err := p.backtracking.MatchString(text)
-	if err != nil {
-		panic(backtrackingError{p.text})
-	}
-	return matches
+	return p.compiled != nil && p.compiled.MatchString(text)
 }
 
 // steps returns the cost of MatchString in the worst case.

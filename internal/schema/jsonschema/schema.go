@@ -1,8 +1,8 @@
 // Package jsonschema implements JSON Schema, drafts 4 to 2020-12, for the schema registry.
 // docs/reference/schemas-jsonschema.md describes its behaviour.
 //
-// A library resolves references and validates records. It cannot be interrupted, so its work is estimated before it is
-// called. The comparison of two schemas works on a graph of nodes, which hides the differences between the drafts.
+// A library checks a schema and resolves its references. The result is converted to a graph of nodes, which hides the
+// differences between the drafts. The comparison of schemas and the validation of records both work on that graph.
 package jsonschema
 
 import (
@@ -22,12 +22,12 @@ type schema struct {
 // Parse parses a JSON Schema, which has draft 7 unless its $schema names another. A $ref can refer only to the schema
 // itself, to its imports, and to the metaschemas of the drafts.
 func Parse(source format.Source) (format.Schema, error) {
-	reader := jsonReader{keepOrder: true, allowDuplicates: true}
-	ordered, err := reader.read([]byte(source.Text))
+	reader := jsonReader{allowDuplicates: true}
+	ordered, err := reader.readTree([]byte(source.Text))
 	if err != nil {
 		return nil, err
 	}
-	canonical := string(appendJSON(nil, ordered))
+	canonical := string(appendTree(nil, ordered))
 	documents, err := readDocuments(source)
 	if err != nil {
 		return nil, err
@@ -78,7 +78,7 @@ func (s *schema) Encode(dst, text []byte, message string) ([]byte, error) {
 	if message != "" {
 		return nil, fmt.Errorf("message %.100q: only a Protobuf schema has messages", message)
 	}
-	value, err := new(jsonReader).read(text)
+	value, err := new(jsonReader).readTree(text)
 	if err != nil {
 		return nil, err
 	}

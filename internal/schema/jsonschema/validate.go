@@ -2,7 +2,6 @@ package jsonschema
 
 import (
 	"cmp"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"slices"
@@ -12,9 +11,11 @@ import (
 
 	lib "github.com/santhosh-tekuri/jsonschema/v6"
 	"github.com/santhosh-tekuri/jsonschema/v6/kind"
+
+	"github.com/zue-log/zue/internal/schema/jsonscan"
 )
 
-// maxValidationSteps limits the validation of a record. A step is roughly 100 ns, or 16 bytes of error values.
+// maxValidationSteps limits the validation of a record. A step is at most about 100 ns.
 const maxValidationSteps = 4_000_000
 
 // budget limits work by counting, so that the outcome does not depend on the machine.
@@ -28,214 +29,188 @@ func (b *budget) spend(steps int) bool {
 
 func (b *budget) exhausted() bool { return b.left < 0 }
 
-func validate(root *node, value any) (err error) {
-	defer func() {
-		switch cause := recover().(type) {
-		case nil:
-		case backtrackingError:
-			err = cause
-		default:
-			panic(cause)
-		}
-	}()
-	e := estimate{budget: budget{maxValidationSteps}, path: make([]string, 0, 4)}
-	e.visit(root, value, 0)
-	if e.err != nil {
-		return e.err
-	}
-	if e.exhausted() {
+// mismatch says where a value does not match, and why. It is the library's type, so that records and schemas get the
+// same messages.
+type mismatch = lib.ValidationError
+
+// notInEnum postpones sorting the values of an enum until they are needed for a message.
+type notInEnum struct {
+	kind.Enum
+	values map[string]any
+}
+
+func validate(root *node, record *jsonscan.Value) error {
+	c := validation{budget: budget{maxValidationSteps}, path: make([]string, 0, 4)}
+	found := c.visit(root, record, nil)
+	switch {
+	case c.err != nil:
+		return c.err
+	case c.exhausted():
 		return errors.New("validating the record against this schema would take too many steps")
+	case found == nil:
+		return nil
 	}
-	return explain("#", root.source.Validate(value))
+	if enum, ok := found.ErrorKind.(*notInEnum); ok {
+		for _, key := range sortedKeys(enum.values) {
+			enum.Want = append(enum.Want, enum.values[key])
+		}
+	}
+	return explain("#", found)
 }
 
-// estimate visits each pair of a subschema and a value that the library may visit, as if no branch could be skipped.
-type estimate struct {
+// validation checks one record. Once its budget is exhausted, the results of its methods mean nothing.
+type validation struct {
 	budget
-	path []string
-	// tracking says that unevaluatedProperties or unevaluatedItems applies to the current value, for which the library
-	// copies the value's keys in each subschema.
-	tracking    bool
-	backtracked time.Duration // the time of the matches that could not be estimated
-	err         error
+	path        []string
+	backtracked time.Duration // the time of the matches whose steps cannot be counted
+	err         error         // why the record can be neither accepted nor refused
 }
 
-func (e *estimate) refuse(reason string) {
-	if !e.exhausted() {
-		e.err = fmt.Errorf("#%s: cannot be validated, because %s", pointer(e.path...), reason)
-		e.left = -1
+func (c *validation) giveUp(err error) {
+	if !c.exhausted() {
+		c.err = err
+		c.left = -1
 	}
 }
 
-// visit charges for one node. chain is the number of enclosing nodes for the same value, which the library searches.
-func (e *estimate) visit(n *node, value any, chain int) {
-	if n == nil || !e.spend(1) {
-		return
+func (c *validation) cannotValidate(reason string) {
+	c.giveUp(fmt.Errorf("#%s: cannot be validated, because %s", pointer(c.path...), reason))
+}
+
+// mismatch returns a mismatch at the current value, or nil if reason is nil.
+func (c *validation) mismatch(reason lib.ErrorKind) *mismatch {
+	if reason == nil {
+		return nil
+	}
+	return &mismatch{InstanceLocation: slices.Clone(c.path), ErrorKind: reason}
+}
+
+// visit returns the likeliest cause if v does not match n. If unevaluatedProperties or unevaluatedItems applies to v,
+// visit sets evaluated[i] for each of v.Items that n evaluates. Otherwise evaluated is nil.
+func (c *validation) visit(n *node, v *jsonscan.Value, evaluated []bool) *mismatch {
+	if n == nil || !c.spend(6+len(c.path)/2) { // a mismatch has a copy of the path
+		return nil
 	}
 	switch n.op {
-	case opDynamic:
-		e.refuse("a $dynamicRef or $recursiveRef has several possible targets")
-		return
-	case opUnevaluated:
-		e.keywords(n, value)
-		return
-	case opKeywords:
-		e.keywords(n, value)
 	case opAll:
-		e.spend(e.errorSteps() + chain/16)
-		e.tracking = e.tracking || len(n.parts) > 0 && isOp(opUnevaluated)(n.parts[len(n.parts)-1])
-		if e.tracking {
-			object, _ := value.(map[string]any)
-			items, _ := value.([]any)
-			e.spend(3 * len(items))
-			for name := range object {
-				e.spend(4 + len(name)/256)
-			}
+		return c.all(n, v, evaluated)
+	case opKeywords:
+		return c.keywords(n, v, evaluated)
+	case opAny, opOne:
+		return c.union(n, v, evaluated)
+	case opNone:
+		if c.visit(n.parts[0], v, nil) == nil {
+			return c.mismatch(&kind.Not{})
 		}
-	default:
-		e.spend(e.errorSteps())
+	case opIf:
+		if c.visit(n.parts[0], v, evaluated) == nil {
+			return c.visit(n.parts[1], v, evaluated)
+		}
+		return c.visit(n.parts[2], v, evaluated)
+	case opUnevaluated:
+		return c.unevaluated(n, v, evaluated)
+	case opDynamic:
+		c.cannotValidate("a $dynamicRef or $recursiveRef has several possible targets")
+	}
+	return nil
+}
+
+// enter visits the item or member at position i of parent, and marks it as evaluated unless n is nil.
+func (c *validation) enter(n *node, parent *jsonscan.Value, i int, evaluated []bool) *mismatch {
+	if n == nil {
+		return nil
+	}
+	if evaluated != nil {
+		evaluated[i] = true
+	}
+	name := parent.Items[i].Key
+	if parent.Kind == '[' {
+		name = strconv.Itoa(i)
+	}
+	c.path = append(c.path, name)
+	found := c.visit(n, parent.Items[i], nil)
+	c.path = c.path[:len(c.path)-1]
+	return found
+}
+
+// all checks a subschema. What it evaluates counts for the enclosing subschema only if it matches.
+func (c *validation) all(n *node, v *jsonscan.Value, outer []bool) (found *mismatch) {
+	if v.Kind == '0' {
+		c.spend(len(v.Text) / 16) // an exponent can have any number of leading zeros
+	}
+	var evaluated []bool
+	if outer != nil || len(n.parts) > 0 && isOp(opUnevaluated)(n.parts[len(n.parts)-1]) {
+		c.spend(3 * len(v.Items))
+		evaluated = make([]bool, len(v.Items))
 	}
 	for _, part := range n.parts {
-		e.visit(part, value, chain+1)
-		if n.op == opAll && isOp(opKeywords)(part) && part.types&typeOf(value) == 0 {
-			return // the library stops at a wrong type
+		if isOp(opKeywords)(part) && !hasType(v, part.types) {
+			return c.wrongType(part, v)
+		}
+		found = likelier(found, c.visit(part, v, evaluated))
+	}
+	if found == nil {
+		for i := range outer {
+			outer[i] = outer[i] || evaluated[i]
 		}
 	}
+	return found
 }
 
-// errorSteps is the cost of one error of the library, which has a copy of the path.
-func (e *estimate) errorSteps() int { return 10 + len(e.path) }
-
-func (e *estimate) enter(n *node, name string, value any) {
-	if n == nil {
-		return
+func (c *validation) union(n *node, v *jsonscan.Value, evaluated []bool) (found *mismatch) {
+	first := -1 // the branch that matches
+	for i, part := range n.parts {
+		switch branch := c.visit(part, v, evaluated); {
+		case branch != nil:
+			found = likelier(found, branch)
+		case n.op == opAny && evaluated == nil:
+			return nil
+		case n.op == opOne && first >= 0:
+			return c.mismatch(&kind.OneOf{Subschemas: []int{first, i}})
+		default:
+			first = i
+		}
 	}
-	tracking := e.tracking
-	e.tracking = false
-	e.path = append(e.path, name)
-	e.visit(n, value, 0)
-	e.path = e.path[:len(e.path)-1]
-	e.tracking = tracking
+	if first >= 0 {
+		return nil
+	}
+	return found
 }
 
-func (e *estimate) keywords(n *node, value any) {
-	types := typeOf(value)
-	if n.types&types == 0 {
-		return
+func (c *validation) unevaluated(n *node, v *jsonscan.Value, evaluated []bool) (found *mismatch) {
+	rest := n.rest
+	if v.Kind == '{' {
+		rest = n.additional
 	}
-	if n.enum != nil || n.unique {
-		e.spend(e.errorSteps() + len(valueKey(value)))
-	}
-	for i := range limits {
-		if limits[i].types == types && limits[i].of(n.source) != nil {
-			e.spend(e.errorSteps())
+	for i := range v.Items {
+		if !evaluated[i] {
+			found = likelier(found, c.enter(rest, v, i, evaluated))
 		}
 	}
-	switch value := value.(type) {
-	case json.Number:
-		_, digits, scale := splitNumber(string(value))
-		e.spend(4 + (len(digits)+max(scale, -scale))/2)
-		if divisor := n.source.MultipleOf; divisor != nil {
-			e.spend(e.errorSteps() + arithmeticSteps(divisor))
-		}
-	case string:
-		e.spend(len(value) / 32)
-		if n.pattern != nil {
-			e.pattern(n.pattern, value)
-		}
-	case []any:
-		for i := 0; i < len(value) && e.spend(1); i++ {
-			name := strconv.Itoa(i)
-			e.enter(n.item(i), name, value[i])
-			e.enter(n.contains, name, value[i])
-		}
-	case map[string]any:
-		e.object(n, value)
-	}
+	return found
 }
 
-func (e *estimate) object(n *node, object map[string]any) {
-	e.spend(n.steps - len(n.properties) + len(n.required))
-	for _, names := range n.dependentRequired {
-		e.spend(e.errorSteps() + len(names))
-	}
-	for _, name := range sortedKeys(object) {
-		if !e.spend(4 + len(name)/64) {
-			return
-		}
-		if n.propertyNames != nil { // making the name a value allocates
-			e.enter(n.propertyNames, name, name)
-		}
-		property, covered := n.properties[name]
-		e.enter(property, name, object[name])
-		for _, p := range n.patterns {
-			if e.pattern(p.pattern, name) && e.spend(p.steps(name)) && p.MatchString(name) {
-				covered = true
-				e.enter(p.schema, name, object[name])
-			}
-		}
-		if !covered {
-			e.enter(n.additional, name, object[name])
-		}
-	}
+var jsonTypes = [...]struct {
+	set  typeSet
+	name string
+}{
+	'n': {typeNull, "null"}, 't': {typeBoolean, "boolean"}, 'f': {typeBoolean, "boolean"}, '0': {typeNumber, "number"},
+	'"': {typeString, "string"}, '[': {typeArray, "array"}, '{': {typeObject, "object"},
 }
 
-// pattern charges for one match, and reports whether it may take place.
-func (e *estimate) pattern(p *pattern, text string) bool {
-	switch {
-	case p.compiled != nil:
-	case p.backtracking == nil:
-		e.refuse(fmt.Sprintf("the pattern %.200q is too large, or is not an expression of ECMAScript", p.text))
-	case !e.exhausted():
-		began := time.Now()
-		p.MatchString(text) // only to learn how long the library will need
-		e.backtracked += time.Since(began)
-		if e.backtracked > maxBacktrackingTime {
-			panic(backtrackingError{p.text})
-		}
+func hasType(v *jsonscan.Value, types typeSet) bool {
+	if v.Kind == '0' && types&typeNumber == typeInteger {
+		number, _ := jsonscan.ParseNumber(v.Text)
+		return number.Exponent >= 0
 	}
-	return e.spend(p.steps(text))
+	return types&jsonTypes[v.Kind].set != 0
 }
 
-// takeOver replaces the library's checks of enum, const and uniqueItems, which can take quadratic time. It also makes
-// format an annotation in all drafts.
-func (k *keywords) takeOver(s *lib.Schema) {
-	s.Format = nil
-	s.Enum = nil
-	s.Const = nil
-	s.UniqueItems = false
-	if k.enum != nil || k.unique {
-		values := &valueCheck{keywords: k}
-		for _, key := range sortedKeys(k.enum) {
-			values.mismatch.Want = append(values.mismatch.Want, k.enum[key])
-		}
-		s.Extensions = append(s.Extensions, values)
+func (c *validation) wrongType(n *node, v *jsonscan.Value) *mismatch {
+	if n.types == 0 {
+		return c.mismatch(&kind.FalseSchema{})
 	}
-}
-
-type valueCheck struct {
-	*keywords
-	mismatch kind.Enum
-}
-
-// Validate implements [lib.SchemaExt].
-func (v *valueCheck) Validate(context *lib.ValidatorContext, value any) {
-	if v.enum != nil {
-		if _, ok := v.enum[valueKey(value)]; !ok {
-			context.AddError(&v.mismatch)
-		}
-	}
-	if items, ok := value.([]any); ok && v.unique {
-		positions := map[string]int{}
-		for i, item := range items {
-			key := valueKey(item)
-			if first, ok := positions[key]; ok {
-				context.AddError(&kind.UniqueItems{Duplicates: [2]int{first, i}})
-				return
-			}
-			positions[key] = i
-		}
-	}
+	return c.mismatch(&kind.Type{Got: jsonTypes[v.Kind].name, Want: n.source.Types.ToStrings()})
 }
 
 // explain reduces the library's tree of errors to one line, whose path begins with root.
@@ -256,24 +231,33 @@ func explain(root string, err error) error {
 	return fmt.Errorf("%s%s: %.500s", root, pointer(cause.InstanceLocation...), reason)
 }
 
-// mainCause picks the error that is deepest in the value. In a union, that is usually the branch that was meant.
+// mainCause picks the likeliest of the errors in a tree.
 func mainCause(tree *lib.ValidationError) *lib.ValidationError {
 	switch tree.ErrorKind.(type) {
 	case *kind.PropertyNames, *kind.Contains, *kind.MinContains:
 		return tree
 	}
-	rank := func(err *lib.ValidationError) int {
-		if _, wrongType := err.ErrorKind.(*kind.Type); wrongType {
-			return 2 * len(err.InstanceLocation)
-		}
-		return 2*len(err.InstanceLocation) + 1
+	var best *mismatch
+	for _, cause := range tree.Causes {
+		best = likelier(best, mainCause(cause))
 	}
-	best := tree
-	for i, cause := range tree.Causes {
-		cause = mainCause(cause)
-		if i == 0 || cmp.Or(rank(best)-rank(cause), slices.Compare(cause.InstanceLocation, best.InstanceLocation)) < 0 {
-			best = cause
-		}
+	return cmp.Or(best, tree)
+}
+
+// likelier picks the mismatch that is deeper in the value. In a union, that is usually the branch that was meant.
+// Either may be nil.
+func likelier(a, b *mismatch) *mismatch {
+	if a == nil || b == nil {
+		return cmp.Or(a, b)
 	}
-	return best
+	rank := func(m *mismatch) int {
+		if _, wrongType := m.ErrorKind.(*kind.Type); wrongType {
+			return 2 * len(m.InstanceLocation)
+		}
+		return 2*len(m.InstanceLocation) + 1
+	}
+	if cmp.Or(rank(a)-rank(b), slices.Compare(b.InstanceLocation, a.InstanceLocation)) < 0 {
+		return b
+	}
+	return a
 }
