@@ -34,6 +34,8 @@ const (
 const (
 	maxMemory  = 32 << 20 // for each record
 	memoryStep = 4 << 10  // the smallest reservation
+	// An evaluation that stays within freeMemory reserves nothing, as for its stack. That is enough for a small record.
+	freeMemory = 2 << 10
 
 	nodeMemory      = 32 // the result of one node of an expression
 	itemMemory      = 96
@@ -82,7 +84,7 @@ func (b *budget) spend(cost, memory int) {
 	case b.meter == nil:
 		return
 	}
-	if b.memory > b.reserved {
+	if b.memory > max(b.reserved, freeMemory) {
 		step := max(b.memory-b.reserved, b.reserved/4, memoryStep)
 		step = min(step, maxMemory-b.reserved)
 		if err := b.meter.Take(step); err != nil {

@@ -11,7 +11,7 @@ import (
 const maxScannedDepth = 10_000
 
 // Scanner validates JSON text in memory while it walks through it. It accepts what a [jsontext.Decoder] does that
-// allows duplicate names. Reading the tokens of a record from such a decoder takes longer than all other work of a read.
+// allows duplicate names. Reading the tokens of a record from such a decoder takes about twice as long.
 //
 // After a mistake, the scanner is at the end of the text, and its results mean nothing.
 type Scanner struct {

@@ -31,9 +31,10 @@ const (
 // notices new schemas and revoked permissions. Its methods can wait, which sends the buffered part of the response.
 // The memory of their results stays reserved until the caller releases it.
 type codec struct {
-	caller  *broker.Caller
-	schemas *registry.Service
-	spent   time.Duration // on keys and values with schemas, and on the filter of a read
+	caller      *broker.Caller
+	schemas     *registry.Service
+	spent       time.Duration // on keys and values with schemas, and on the filter of a read
+	filterTimer filterTimer
 	// failure is the first error that is no property of a record, such as a lack of memory, or that says
 	// that a read's filter has exceeded its limits. It ends all decoding.
 	failure error

@@ -356,6 +356,7 @@ func (r *readRequest) forward(maxWait time.Duration, visit broker.Visit) (advanc
 		// Let other connections run during a long read.
 		r.Meter.TakeTimeSlice()
 	}
+	r.codec.filterTimer = filterTimer{} // a wait for records is no work
 	advanced, err = r.reader.Forward(min(maxWait, pollTime), visit)
 	if errors.Is(err, errcode.Throttled) && r.wantsStream() {
 		return false, r.caller.Pause(broker.ThrottlePause)

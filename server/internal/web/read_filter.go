@@ -27,6 +27,30 @@ func (m filterMeter) Yield() error {
 	return nil
 }
 
+// filterTimer measures the time of a filter for several records at once, because reading the clock around each small
+// record would add a tenth to it.
+type filterTimer struct {
+	began time.Time // zero: the timer is not running
+	// stepsLeft is the work until the clock is read again. It begins at 0, so the first record is measured by itself.
+	stepsLeft int
+}
+
+func (t *filterTimer) start() {
+	if t.began.IsZero() {
+		t.began = time.Now()
+	}
+}
+
+// stop ends the evaluation of a record. After about 50 µs of work, it adds the time to c, and yields the processor.
+func (t *filterTimer) stop(steps int, c *codec) {
+	const stepsPerRecord, stepsPerReading = 20, 1000
+	t.stepsLeft -= stepsPerRecord + steps
+	if t.stepsLeft < 0 {
+		c.finishStep(t.began)
+		*t = filterTimer{stepsLeft: stepsPerReading}
+	}
+}
+
 // compileFilter sets r.filter from the parameter "filter", and reserves its memory for the rest of the request.
 func (r *readRequest) compileFilter() error {
 	if r.Filter == "" {
@@ -51,7 +75,8 @@ func (r *readRequest) passesFilter(rec *recordtext.Record) bool {
 	if r.filter == nil {
 		return true
 	}
-	defer r.codec.finishStep(time.Now())
+	r.codec.filterTimer.start()
+	defer func() { r.codec.filterTimer.stop(r.filter.Steps, &r.codec) }()
 	defer r.Meter.Keep(r.Meter.Taken())
 	matches, err := r.filter.Matches(rec, filterMeter{r.Meter})
 	// Without this, a user with a small quota could keep the processors busy by filtering tiny records.

@@ -18,7 +18,7 @@ import (
 )
 
 // Parsing JSON and encoding it with a schema takes much longer than appending the result. So produce takes the lines
-// that have already arrived as a block, parses them on all cores, and then adds them to the next request in their order.
+// that have already arrived as a block, parses them on all cores, and then adds them to requests in their order.
 
 const (
 	// maxBlockLines limits the lines of a block, and linesPerTask those that one goroutine parses.
