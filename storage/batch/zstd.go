@@ -12,11 +12,11 @@ import (
 // no window, because it uses the output as the window.
 const zstdMaxWindow = 128 << 20
 
-// zstdBlock is the size of the largest block. zstdSlack is the extra capacity that the decoder needs to copy whole
-// words.
+// zstdBlock is the size of the largest block. zstdSlack is the extra capacity that the decoder needs to copy 32 bytes
+// at a time. With less, it falls back to slower code.
 const (
 	zstdBlock = 128 << 10
-	zstdSlack = 16
+	zstdSlack = 32
 )
 
 // zstdWindow is the encoder's usual window size. Input of more than twice that size uses zstdLongWindow, the largest
