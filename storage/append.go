@@ -41,6 +41,7 @@ const (
 type writeGroup struct {
 	buf             []byte        // the encoded entries
 	lastEntryPos    int           // position of the last entry in buf
+	writtenBytes    int           // how much of buf the earlyWriter has written to the file
 	appendCalls     int           // number of calls that appended to the group
 	entries         int           // number of entries
 	hasBatchTables  bool          // some entries are of KindBatches, and so begin with a table of their batches
@@ -496,6 +497,7 @@ func (l *Log) enqueue(payloads []payload) (*writeGroup, uint64, error) {
 	group.appendCalls++
 	l.tail.filePos += size
 	l.queue.bytes += int(size)
+	l.queue.early.wake(l)
 	return group, logEnd.Offset, nil
 }
 
@@ -734,12 +736,15 @@ func (l *Log) pauseWrites() (resume func()) {
 // commitOldestGroup writes the oldest queued group of appends to disk, and wakes the callers that wait for it. l.mu is
 // held, and released during system calls. l.queue.state is committerRunning.
 func (l *Log) commitOldestGroup() {
+	l.queue.early.await(l)
 	group := l.queue.groups[0]
 	l.queue.groups = slices.Delete(l.queue.groups, 0, 1) // reuses the array
 	if l.failed == nil {
+		l.queue.early.begin(l, group)
 		l.mu.Unlock()
 		fatal, err := l.writeAndIndex(group)
 		l.mu.Lock()
+		l.queue.early.end()
 		if err != nil && fatal {
 			err = l.fail(err)
 		}

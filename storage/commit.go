@@ -94,7 +94,7 @@ func (l *Log) write(g *writeGroup, s *segment) (fatal bool, err error) {
 		// A copy into the memory mapping is faster than a system call, unless it causes many page faults.
 		err = s.store(g.buf, s.endFilePos.Load())
 	default:
-		_, err = s.file.WriteAt(g.buf, s.endFilePos.Load())
+		_, err = s.file.WriteAt(g.buf[g.writtenBytes:], s.endFilePos.Load()+int64(g.writtenBytes))
 	}
 	if err == nil && l.opts.Sync.always() && !g.startsSegment() {
 		// zeroAhead writes zeros to the blocks after g, which makes the following syncs faster.

@@ -100,6 +100,7 @@ type queue struct {
 	state           committerState // whether a goroutine is writing them
 	spare           *writeGroup    // a written group, whose buffer the next group reuses
 	lastWriteShared bool           // several callers shared the last write, so it pays to wait for more appends
+	early           earlyWriter
 }
 
 // visible says which entries readers may see, in a log with Options.ManualCommit.
