@@ -25,6 +25,19 @@ type Limit struct {
 	// exceed it, unless Strict is set.
 	Bytes  int
 	Strict bool
+	// VerifyLater lets [Log.ReadPartition] return batches that are Unverified, and that the caller must pass to
+	// [Intact] before it uses their records. A caller that does so just before it sends each batch fetches the bytes
+	// from memory once instead of twice. Only a [batch.Ordinary] batch that is not the first can be Unverified.
+	VerifyLater bool
+}
+
+// Intact reports whether a batch is undamaged. If b is Unverified, it verifies the checksum, and the lease must not
+// have been released. A read that begins with a damaged batch returns an error that describes the damage.
+func Intact(b *PartitionBatch) bool { return !b.Unverified || verifyMapped(b) == nil }
+
+func verifyMapped(b *PartitionBatch) (err error) {
+	defer catchMmapFault("", &err, debug.SetPanicOnFault(true))
+	return verifyChecksum(b.Body, b.Checksum)
 }
 
 // take subtracts a batch with a body of n bytes from the limit, and reports whether the read may include that batch.
@@ -44,7 +57,8 @@ func (l *Limit) take(batchesSoFar, n int) bool {
 // reads only their pages from the disk, many at a time.
 //
 // The bodies point into the mapped file, must not be modified, and stay valid until the lease is released. See
-// [Log.Read] for failures of the disk. ReadPartition verifies the checksums of the batches.
+// [Log.Read] for failures of the disk. ReadPartition verifies the checksums of the batches, unless
+// limit.VerifyLater is set.
 //
 // If a batch after the first one is damaged, ReadPartition returns the batches before it. With an error, it returns dst
 // unchanged and no lease. Errors: *CorruptionError if the first batch is damaged; its Offset is that of the damaged
@@ -352,51 +366,61 @@ func (s *segment) readRows(rows partitionRows, read *partitionRead, disk *diskRe
 		end = int64(len(s.data)) // includes truncated entries
 	}
 	// First choose the batches, so that their pages can be loaded from the disk together. Then verify them.
+	if rows, err = read.choose(rows); len(rows) == 0 {
+		return read.dst, err
+	}
 	pages := disk.loader(s.mapping, &s.cachedPages, end)
-	batchCount := 0
-	for limit := read.limit; read.wants(rows, batchCount); batchCount++ {
-		row := rows.row(batchCount)
-		if !limit.take(batchCount, int(row.Length)) {
-			break
-		}
-		pages.enqueue(int64(row.FilePos), int64(row.Length))
-	}
-	if batchCount == 0 && read.wants(rows, 0) {
-		return read.dst, ErrBeyondLimit
-	}
-	pages.loadQueued()
-	out = slices.Grow(read.dst, batchCount)
-	for i := range batchCount {
-		row := rows.row(i)
-		body, err := s.batchAt(&row, end)
-		if err != nil && i > 0 {
-			break // a read that starts at this batch returns the error
-		}
-		if err != nil {
-			return read.dst, s.corruptBatch(&row, err)
-		}
-		out = append(out, PartitionBatch{Offset: row.BaseOffset, Checksum: row.Checksum, Body: body})
-	}
-	setTerms(out[len(read.dst):], rows, s.terms())
-	return out, nil
-}
-
-// wants reports whether the read includes the batch that index row i locates: the row exists, and the batch belongs to
-// the partition and starts before the read's end offset.
-func (r *partitionRead) wants(rows partitionRows, i int) bool {
-	return i < rows.count() && rows.row(i).Partition == r.partition && rows.row(i).BaseOffset < r.endOffset
-}
-
-// setTerms sets the Raft term of each batch. rows gives the file position of each batch, and terms the file position at
-// which each term begins.
-func setTerms(batches []PartitionBatch, rows partitionRows, terms []layout.TermStart) {
-	term := uint64(0)
+	out = slices.Grow(read.dst, rows.count())
+	batches := out[len(out):][:rows.count()]
+	terms, term := s.terms(), uint64(0)
 	for i := range batches {
-		for len(terms) > 0 && terms[0].FilePos <= rows.row(i).FilePos {
+		row, b := rows.row(i), &batches[i]
+		for len(terms) > 0 && terms[0].FilePos <= row.FilePos {
 			term, terms = terms[0].Term, terms[1:]
 		}
-		batches[i].Term = term
+		b.Offset, b.Term, b.Checksum, b.Unverified, b.Body = row.BaseOffset, term, row.Checksum, false, nil
+		if from, to := int64(row.FilePos), int64(row.FilePos)+int64(row.Length); to <= end {
+			b.Body = s.data[from:to:to]
+			pages.enqueue(from, to-from)
+		}
 	}
+	pages.loadQueued()
+	// This loop is short, so that the processor waits for the headers of many batches at a time.
+	for i := 1; read.limit.VerifyLater && i < len(batches); i++ {
+		batches[i].Unverified = batch.Ordinary(batches[i].Body)
+	}
+	for i := range batches {
+		if batches[i].Unverified {
+			continue
+		}
+		row := rows.row(i)
+		if _, err := s.batchAt(&row, end); err != nil && i == 0 {
+			return read.dst, s.corruptBatch(&row, err)
+		} else if err != nil {
+			return out[:len(out)+i], nil // a read that starts at this batch returns the error
+		}
+	}
+	return out[:len(out)+len(batches)], nil
+}
+
+// choose returns the leading rows whose batches belong to the partition, start before the read's end offset, and fit
+// into its limit. The error is ErrBeyondLimit if the first of them does not fit.
+func (r *partitionRead) choose(rows partitionRows) (partitionRows, error) {
+	count := 0
+	for limit := r.limit; count < rows.count(); count++ {
+		row := rows.row(count)
+		if row.Partition != r.partition || row.BaseOffset >= r.endOffset {
+			break
+		}
+		fits := limit.take(count, int(row.Length))
+		if !fits && count == 0 {
+			return nil, ErrBeyondLimit
+		}
+		if !fits {
+			break
+		}
+	}
+	return rows.take(count), nil
 }
 
 // entryAt returns the file position and the header of the entry that contains the byte at the given file position.

@@ -358,6 +358,44 @@ func FuzzPartitionIndex(f *testing.F) {
 	})
 }
 
+// With VerifyLater, damage to any byte of a batch must be found, either by the read or by Intact.
+func TestVerifyLater(t *testing.T) {
+	mem := vfs.NewMem()
+	l := open(t, "d", Options{FS: mem, SegmentBytes: MinSegmentBytes})
+	for i := range uint64(3) {
+		appendParts(t, l, part{1, i, []string{fmt.Sprint("value ", i)}})
+	}
+	read := func() (unverified []bool, intact int) {
+		got, lease, err := l.ReadPartition(nil, 1, 0, 3, Limit{Bytes: 1 << 20, VerifyLater: true})
+		require.NoError(t, err)
+		defer lease.Release()
+		for _, b := range got {
+			unverified = append(unverified, b.Unverified)
+			require.True(t, !b.Unverified || batch.Ordinary(b.Body))
+		}
+		for intact < len(got) && Intact(&got[intact]) {
+			intact++
+		}
+		return unverified, intact
+	}
+	unverified, intact := read()
+	require.Equal(t, []bool{false, true, true}, unverified)
+	require.Equal(t, 3, intact)
+
+	name := "d/" + layout.SegmentName(1)
+	second := batch.Append(nil, []Record{{Timestamp: 2, Value: []byte("value 1")}}, 0)
+	start := strings.Index(string(memFile(t, mem, name)), string(second))
+	require.Positive(t, start)
+	for i, original := range second {
+		for bit := range 8 {
+			writeMem(t, mem, name, []byte{original ^ 1<<bit}, int64(start+i))
+			_, intact := read()
+			require.Equal(t, 1, intact, "bit %d of byte %d", bit, i)
+		}
+		writeMem(t, mem, name, []byte{original}, int64(start+i))
+	}
+}
+
 // TestReadPartitionDamage damages a batch, and the index.
 func TestReadPartitionDamage(t *testing.T) {
 	mem := vfs.NewMem()

@@ -164,7 +164,8 @@ func TestReadWithStrictLimit(t *testing.T) {
 	require.NoError(t, l.WriteEntries(newEntryMaker(1, 3, 1, 100).next(1)))
 	const framed = 170
 	for limit, want := range map[Limit]int{
-		{0, false}: 1, {framed - 1, true}: 0, {framed, true}: 1, {2*framed - 1, false}: 1, {2 * framed, true}: 2,
+		{Bytes: 0}: 1, {Bytes: framed - 1, Strict: true}: 0, {Bytes: framed, Strict: true}: 1,
+		{Bytes: 2*framed - 1}: 1, {Bytes: 2 * framed, Strict: true}: 2,
 	} {
 		got, lease, err := l.ReadPartition(nil, 0, 0, 3, limit)
 		lease.Release()

@@ -55,19 +55,26 @@ func (r Reader) Visible(dst []storage.PartitionBatch, partition uint32, offset, 
 		return dst, end, lease, err
 	}
 	// Filter the new batches in place.
-	batches = all[:len(dst)]
+	kept := len(dst)
 	next = OffsetAfter(&all[len(all)-1])
-	for _, b := range all[len(dst):] {
-		hidden, err := r.hides(view.Outcomes, partition, b.Offset, b.Body)
-		if err != nil {
-			return dst, offset, lease, err
-		}
-		if !hidden {
-			batches = append(batches, b)
+	for i := len(dst); i < len(all); i++ {
+		if b := &all[i]; !b.Unverified { // an unverified batch is ordinary, and its header must decide nothing
+			hidden, err := r.hides(view.Outcomes, partition, b.Offset, b.Body)
+			if err != nil {
+				return dst, offset, lease, err
+			}
+			if hidden {
+				continue
+			}
 			// A topic that is deleted during the read is no longer direct, but its stubs must not reach a client.
-			resolves = resolves || isStub(b) && !r.keepsStubs
+			resolves = resolves || isStub(*b) && !r.keepsStubs
 		}
+		if kept < i {
+			all[kept] = all[i]
+		}
+		kept++
 	}
+	batches = all[:kept]
 	if resolves {
 		batches, next, err = r.resolveVisible(partition, batches, len(dst), next, lease, limit)
 		if err != nil {

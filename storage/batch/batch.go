@@ -157,7 +157,17 @@ func Empty() []byte {
 }
 
 // IsEmpty reports whether an encoded batch has no records. body must have at least HeaderSize bytes.
-func IsEmpty(body []byte) bool { return binary.BigEndian.Uint32(body[recordCountPos:]) == 0 }
+func IsEmpty(body []byte) bool { return Count(body) == 0 }
+
+// Count returns the number of records in an encoded batch. body must have at least HeaderSize bytes.
+func Count(body []byte) uint32 { return binary.BigEndian.Uint32(body[recordCountPos:]) }
+
+// Ordinary reports whether every reader gets an encoded batch as it is: it has records, and is neither transactional,
+// nor a control batch, nor a stub. It is safe to call on malformed input.
+func Ordinary(body []byte) bool {
+	return len(body) >= HeaderSize && body[flagsPos]&(attrTransactional|attrControl) == 0 && !IsStub(body) &&
+		!IsEmpty(body)
+}
 
 // Builder encodes a batch whose records are added in several steps.
 type Builder struct {

@@ -21,7 +21,10 @@ type Framed struct {
 	Offset   uint64 // offset of the first record
 	Term     uint64 // Raft term (leader epoch) of a batch read from the log, or 0 if unknown
 	Checksum uint32 // CRC-32C (Castagnoli) of Body
-	Body     []byte // from the attributes on
+	// Unverified says that Body comes from a disk, and has yet to be compared with Checksum. Only a read that asks for
+	// it returns such batches.
+	Unverified bool
+	Body       []byte // from the attributes on
 }
 
 // AppendFrame appends the leading fields of a Kafka record batch to dst: base offset, batch length, a leader epoch of

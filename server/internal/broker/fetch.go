@@ -61,6 +61,9 @@ type FetchOptions struct {
 	// Redirector, if not nil, lets the fetch send the consumer to other nodes: see [Fetched.Replica]. It requires
 	// AllPartitions.
 	Redirector *Redirector
+	// VerifyLater lets the response have batches whose checksums are not verified yet. The protocol must pass each
+	// batch to [VerifyBatch] just before it sends the batch.
+	VerifyLater bool
 
 	// chargedByRecord leaves the byte rate to a [Reader], which may use only a few of the fetched records.
 	chargedByRecord bool

@@ -31,6 +31,7 @@ func (f *Fetch) PredictNext() *Prefetch {
 		MaxBytes:      f.options.MaxBytes,
 		AllPartitions: true,
 		Uncommitted:   f.options.Uncommitted,
+		VerifyLater:   f.options.VerifyLater,
 	})
 	for _, served := range []bool{false, true} {
 		for _, p := range f.Response {

@@ -406,8 +406,7 @@ func (f *Fetch) readBatches(p *Fetched) error {
 // countBatches adds the record counts and sizes of batches to the totals of p and of the response.
 func (f *Fetch) countBatches(p *Fetched, batches []storage.PartitionBatch) {
 	for i := range batches {
-		h, _ := batch.ParseHeader(batches[i].Body) // the log has verified the batch
-		p.recordCount += uint64(h.Count)
+		p.recordCount += uint64(batch.Count(batches[i].Body))
 		f.addRecordBytes(p, batch.FrameSize+len(batches[i].Body))
 	}
 }
@@ -423,6 +422,8 @@ func (f *Fetch) remainingLimit(p *Fetched) storage.Limit {
 		// The partition is not in the response yet, and in this mode its header counts towards the limit too.
 		remaining = storage.Limit{Bytes: remaining.Bytes - headerSize(p), Strict: true}
 	}
+	// Once the node has found damage, it verifies batches at once, so that clients get an error or a repaired batch.
+	remaining.VerifyLater = f.options.VerifyLater && f.caller.broker.DamageCount.Load() == 0
 	return remaining
 }
 

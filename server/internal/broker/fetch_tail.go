@@ -15,9 +15,12 @@ func (f *Fetch) trimCompactedTail(p *Fetched) {
 		return
 	}
 	tail := &p.Batches[len(p.Batches)-1]
-	header, _ := batch.ParseHeader(tail.Body) // the log has verified the batch
+	header, _ := batch.ParseHeader(tail.Body)
 	if header.Count-1 == header.LastOffsetDelta {
 		return // it has lost no record
+	}
+	if !storage.Intact(tail) {
+		return // it must not get a new checksum
 	}
 	last, known := f.lastRecord(tail)
 	if !known {

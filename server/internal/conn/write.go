@@ -26,8 +26,9 @@ const (
 	// not slow ones.
 	writeChunkBytes = 256 << 10
 	fileChunkBytes  = 1 << 20
-	// maxUncopied is the number of large batches, queued by reference, at which a connection flushes its output.
-	maxUncopied = 64
+	// maxUncopiedBytes is the total length of large batches, queued by reference, at which a connection flushes its
+	// output. They were just verified, and so are still in the processor's cache.
+	maxUncopiedBytes = 960 << 10
 )
 
 // errUnread ends a connection whose client does not read its responses while the server has no memory for them.
@@ -96,7 +97,11 @@ func (c *Conn) Flush() error {
 
 // FlushIfFull is like Flush, if there are enough responses for an efficient write.
 func (c *Conn) FlushIfFull() error {
-	if len(c.Out) < limit.FlushBytes && len(c.largeSlices) < maxUncopied {
+	uncopiedBytes := 0
+	for _, large := range c.largeSlices {
+		uncopiedBytes += len(large.bytes)
+	}
+	if len(c.Out) < limit.FlushBytes && uncopiedBytes < maxUncopiedBytes {
 		return nil
 	}
 	return c.Flush()
@@ -110,7 +115,7 @@ func (c *Conn) gather(b []byte) {
 		return
 	}
 	if c.largeSlices == nil {
-		c.largeSlices = make([]uncopied, 0, maxUncopied/2)
+		c.largeSlices = make([]uncopied, 0, maxUncopiedBytes/limit.MaxCopy)
 	}
 	c.largeSlices = append(c.largeSlices, uncopied{len(c.Out), b})
 }

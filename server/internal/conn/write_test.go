@@ -37,6 +37,7 @@ func TestSendKeepsOrder(t *testing.T) {
 		}
 		c.writeNonblocking = func(b []byte) (int, error) { return socket.Write(b[:min(len(b), r.IntN(2*len(b)+1))]) }
 		require.NoError(t, c.Meter.Take(round%2*maxPooled))
+		const maxUncopied = maxUncopiedBytes / limit.MaxCopy
 		var want []byte
 		for i := range r.IntN(3 * maxUncopied) {
 			body := data[:sizes[r.IntN(len(sizes)-round%4)]]

@@ -85,6 +85,7 @@ func fetch(s *session, request kmsg.Request) error {
 		CheckEpochs:   true,
 		Uncommitted:   r.IsolationLevel == 0,
 		TrimTail:      true,
+		VerifyLater:   true,
 		// A fetch that finds only removed or aborted records gets a transaction marker, which moves the client past
 		// them. Some older clients advance by only one offset per marker, so delay the response, or they would spin.
 		WaitAtGap:  !hidesMarkers(r),
@@ -169,8 +170,13 @@ func (e *fetchEncoder) send(s *session, fetched []broker.Fetched) error {
 	for i, position := range batchPositions {
 		s.Out = append(s.Out, e.buf[from:position]...)
 		from = position
-		for _, b := range fetched[i].Batches {
-			if err := s.SendBatch(b.Offset, broker.BatchEpoch(&b), b.Checksum, b.Body); err != nil {
+		for j := range fetched[i].Batches {
+			b := &fetched[i].Batches[j]
+			// Verifying the batch now brings it into the processor's cache, from which it is then copied.
+			if err := broker.VerifyBatch(e.caller, &fetched[i], b); err != nil {
+				return err
+			}
+			if err := s.SendBatch(b.Offset, broker.BatchEpoch(b), b.Checksum, b.Body); err != nil {
 				return err
 			}
 		}
