@@ -1,6 +1,7 @@
 package filter
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"strconv"
@@ -13,6 +14,7 @@ import (
 	"github.com/go-json-experiment/json/jsontext"
 
 	"github.com/zue-log/zue/internal/recordtext"
+	"github.com/zue-log/zue/internal/schema/jsonscan"
 )
 
 // evaluation is the state of a filter while it examines one record. It supplies the variables, each of which it builds
@@ -70,7 +72,8 @@ func (e *evaluation) load(f *field, data []byte, decoded *recordtext.Decoded, ki
 		e.decodeErr = fmt.Errorf("cannot decode the %s: %w", f.name, decoded.Err)
 	case decoded != nil || strings.ContainsRune(kinds, rune(jsontext.Value(data).Kind())):
 		f.element = element{text: decoded.Or(data), field: f}
-		if parsed, err := e.parse(&f.element); err == nil {
+		const validated = false
+		if parsed, err := e.parse(&f.element, validated); err == nil {
 			return parsed
 		}
 	}
@@ -104,7 +107,8 @@ func (e *evaluation) NativeToValue(value any) ref.Val {
 		return types.DefaultTypeAdapter.NativeToValue(value)
 	}
 	if el.parsed == nil {
-		parsed, err := e.parse(el)
+		const validated = true // with the object or array around it
+		parsed, err := e.parse(el, validated)
 		if err != nil {
 			return types.WrapErr(err)
 		}
@@ -116,77 +120,93 @@ func (e *evaluation) NativeToValue(value any) ref.Val {
 // errNotJSON says that a key or value only begins like JSON.
 var errNotJSON = errors.New("invalid JSON")
 
-// parse validates the JSON of an element, and converts its outermost level.
-func (e *evaluation) parse(el *element) (ref.Val, error) {
+// parse converts the outermost level of an element. validated says that the text is known to be JSON.
+func (e *evaluation) parse(el *element, validated bool) (ref.Val, error) {
 	e.spend(len(el.text)/bytesPerCost, 0)
-	s := recordtext.NewScanner(el.text)
-	first := s.Peek()
-	var container ref.Val
-	var text []byte
-	switch first {
-	case '{':
-		container = e.parseObject(&s, el.field)
-	case '[':
-		container = e.parseArray(&s)
-	default:
-		text = s.Value()
+	kind := el.text.Kind()
+	if kind == '{' || kind == '[' {
+		return e.parseContainer(el)
 	}
-	if !s.Finish() {
+	if !validated && !el.text.IsValid() {
 		return nil, errNotJSON
 	}
-	switch first {
-	case '{', '[':
-		return container, nil
+	text := bytes.TrimSpace(el.text)
+	switch kind {
 	case '"':
 		e.spend(0, len(text))
-		return types.String(unquote(text)), nil
+		return types.String(jsonscan.Unquote(text)), nil
 	case 'n':
 		return types.NullValue, nil
 	case 't', 'f':
-		return types.Bool(first == 't'), nil
+		return types.Bool(kind == 't'), nil
 	}
 	e.spend(0, len(text))
 	return e.parseNumber(string(text)), nil
 }
 
-// parseObject converts a JSON object to a map. Of members with the same name, the last one counts. f may be nil.
-func (e *evaluation) parseObject(s *recordtext.Scanner, f *field) ref.Val {
+// parseContainer converts a JSON object or array.
+func (e *evaluation) parseContainer(el *element) (container ref.Val, err error) {
 	e.spend(containerCost, containerMemory)
+	const allowDuplicateNames = true
+	r := jsonscan.Open(el.text, allowDuplicateNames)
+	defer r.Close()
+	if bracket, _ := r.ReadToken(); bracket.Kind() == '{' {
+		container, err = e.parseMembers(r, el.field)
+	} else {
+		container, err = e.parseItems(r)
+	}
+	if err != nil {
+		return nil, err
+	}
+	if _, err := r.ReadToken(); err != nil || !r.AtEnd() {
+		return nil, errNotJSON
+	}
+	return container, nil
+}
+
+// parseMembers converts the members of an object to a map. Of those with the same name, the last one counts. f may be
+// nil.
+func (e *evaluation) parseMembers(r *jsonscan.Reader, f *field) (ref.Val, error) {
 	var members map[string]any
 	if f == nil || f.usedWhole {
 		members = map[string]any{}
 	}
-	s.Elements(func(name []byte) {
+	for r.More() {
+		quoted, err := r.ReadValue()
+		if err != nil {
+			return nil, err
+		}
 		// The cost is the same without a map, so that users need not know when there is one.
-		e.spend(2*elementCost, memberMemory+len(`""`)+len(name))
-		text := s.Value()
+		e.spend(2*elementCost, memberMemory+len(quoted))
+		name := jsonscan.Unquote(quoted)
+		text, err := r.ReadValue()
+		if err != nil {
+			return nil, err
+		}
 		if members != nil {
 			members[string(name)] = &element{text: text}
 		} else if child := f.child(name); child != nil {
 			child.element = element{text: text, field: child}
 		}
-	})
-	if members == nil {
-		return f
 	}
-	return types.NewStringInterfaceMap(e, members)
+	if members == nil {
+		return f, nil
+	}
+	return types.NewStringInterfaceMap(e, members), nil
 }
 
-// parseArray converts a JSON array to a list.
-func (e *evaluation) parseArray(s *recordtext.Scanner) ref.Val {
-	e.spend(containerCost, containerMemory)
+// parseItems converts the items of an array to a list.
+func (e *evaluation) parseItems(r *jsonscan.Reader) (ref.Val, error) {
 	var items []any
-	s.Elements(func([]byte) {
+	for r.More() {
 		e.spend(elementCost, itemMemory)
-		items = append(items, &element{text: s.Value()})
-	})
-	return types.NewDynamicList(e, items)
-}
-
-// unquote returns the content of a valid JSON string.
-func unquote(text []byte) []byte {
-	s := recordtext.NewScanner(text)
-	return s.Unquote()
+		text, err := r.ReadValue()
+		if err != nil {
+			return nil, err
+		}
+		items = append(items, &element{text: text})
+	}
+	return types.NewDynamicList(e, items), nil
 }
 
 // parseNumber converts a valid JSON number. Integers of up to 64 bits keep all their digits.

@@ -2,8 +2,14 @@ package recordtext
 
 import (
 	"bytes"
-	"slices"
+	"encoding/binary"
+	"fmt"
+	"hash/fnv"
 	"strconv"
+
+	"github.com/go-json-experiment/json/jsontext"
+
+	"github.com/zue-log/zue/internal/schema/jsonscan"
 )
 
 // checksumOf returns the "value_decoded_checksum" of decoded JSON and its Protobuf message type. An append stores the
@@ -13,60 +19,62 @@ import (
 // The checksum ignores what programs such as jq change unasked: white space, escapes, the order of members and the
 // notation of numbers. Users keep exports, so the algorithm must not change.
 func checksumOf(text []byte, message string) (string, error) {
-	h := hasher{Scanner: NewScanner(text)}
-	sum := h.hashValue()
-	if h.failed || h.mayRepeatNames {
-		if err := checkTokens(text); err != nil {
-			return "", err
-		}
+	const allowDuplicateNames = false
+	r := jsonscan.Open(text, allowDuplicateNames)
+	defer r.Close()
+	sum, err := hashValue(r)
+	if err != nil {
+		return "", err
 	}
-	return strconv.FormatUint(hashText(sum, message), 36), nil
-}
-
-// hasher computes the checksum of JSON text.
-type hasher struct {
-	Scanner
-	mayRepeatNames bool // two names in one object have the same hash
+	return strconv.FormatUint(hashText(sum, []byte(message)), 36), nil
 }
 
 // hashValue reads one JSON value, and returns its hash.
-func (h *hasher) hashValue() uint64 {
-	switch first := h.Peek(); first {
-	case '{', '[':
-		return h.hashElements(first)
-	case '"':
-		return hashText('"', h.Unquote())
-	case 't', 'f', 'n':
-		return hashText(uint64(first), h.Value())
+func hashValue(r *jsonscan.Reader) (uint64, error) {
+	kind := r.PeekKind()
+	if kind == '{' || kind == '[' {
+		return hashElements(r, kind)
 	}
-	return hashNumber(h.Value())
+	text, err := r.ReadValue()
+	switch {
+	case err != nil:
+		return 0, err
+	case kind == '0':
+		return hashNumber(text), nil
+	case kind == '"':
+		text = jsonscan.Unquote(text)
+	}
+	return hashText(uint64(kind), text), nil
 }
 
 // hashElements reads an object or array, and adds up the hashes of its elements, each combined with its name or index.
-func (h *hasher) hashElements(bracket byte) uint64 {
-	if h.depth == maxEmbeddedDepth {
-		h.fail()
-		return 0
+func hashElements(r *jsonscan.Reader, kind jsontext.Kind) (uint64, error) {
+	if _, err := r.ReadToken(); err != nil {
+		return 0, err
 	}
-	sum := uint64(bracket)
-	names := make([]uint64, 0, 32)
-	var index int64
-	h.Elements(func(name []byte) {
-		var nameHash uint64
-		if bracket == '{' {
-			nameHash = beginHash(name)
-			names = append(names, nameHash)
+	if r.StackDepth() > maxEmbeddedDepth {
+		return 0, fmt.Errorf("the decoded JSON is nested more than %d levels deep", maxEmbeddedDepth)
+	}
+	sum := uint64(kind)
+	for i := int64(0); r.More(); i++ {
+		var name []byte
+		if kind == '{' {
+			quoted, err := r.ReadValue()
+			if err != nil {
+				return 0, err
+			}
+			name = jsonscan.Unquote(quoted)
 		} else {
-			nameHash = beginHash(strconv.AppendInt(make([]byte, 0, 20), index, 10))
-			index++
+			name = strconv.AppendInt(make([]byte, 0, 20), i, 10)
 		}
-		sum += finishHash(nameHash, h.hashValue())
-	})
-	slices.Sort(names)
-	if len(slices.Compact(names)) < len(names) {
-		h.mayRepeatNames = true
+		element, err := hashValue(r)
+		if err != nil {
+			return 0, err
+		}
+		sum += hashText(element, name)
 	}
-	return sum
+	_, err := r.ReadToken()
+	return sum, err
 }
 
 // hashNumber gives 1.50 and 15e-1 the same hash. It does not use float64, which would hide a change of the 18th digit.
@@ -88,37 +96,21 @@ func hashNumber(text []byte) uint64 {
 		}
 	}
 	if len(digits) == 0 {
-		return hashText(0, "0")
+		return hashText(0, []byte("0"))
 	}
 	magnitude := exponent + int64(len(digits)) - decimals
 	sign := "+"
 	if text[0] == '-' {
 		sign = "-"
 	}
-	return hashText(hashText(uint64(magnitude), sign), bytes.TrimRight(digits, "0"))
+	return hashText(hashText(uint64(magnitude), []byte(sign)), bytes.TrimRight(digits, "0"))
 }
 
 // hashText combines a hash with a text, as the 64-bit FNV-1a of the text and the big-endian hash. The text comes first,
 // because FNV mixes its last byte poorly: the sums for {"a":1,"b":2} and {"a":2,"b":1} would often be equal.
-func hashText[Text string | []byte](hash uint64, text Text) uint64 {
-	return finishHash(beginHash(text), hash)
-}
-
-// The parameters of FNV. Package hash/fnv is too slow for the many tiny texts of a record.
-const fnvOffsetBasis, fnvPrime = 14695981039346656037, 1099511628211
-
-func beginHash[Text string | []byte](text Text) uint64 {
-	sum := uint64(fnvOffsetBasis)
-	for i := range len(text) {
-		sum = (sum ^ uint64(text[i])) * fnvPrime
-	}
-	return sum
-}
-
-func finishHash(sum, hash uint64) uint64 {
-	for range 8 {
-		sum = (sum ^ hash>>56) * fnvPrime
-		hash <<= 8
-	}
-	return sum
+func hashText(hash uint64, text []byte) uint64 {
+	h := fnv.New64a()
+	h.Write(text)
+	h.Write(binary.BigEndian.AppendUint64(make([]byte, 0, 8), hash))
+	return h.Sum64()
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/go-json-experiment/json"
 	"github.com/go-json-experiment/json/jsontext"
 
+	"github.com/zue-log/zue/internal/schema/jsonscan"
 	"github.com/zue-log/zue/internal/units"
 )
 
@@ -159,24 +160,7 @@ func (n *Integer) UnmarshalJSON(text []byte) error {
 // cannot store such a time, because its timestamp is in milliseconds.
 const SubMillisecondPattern = `[.,][0-9]{3}0*[1-9]`
 
-// hasSubMilliseconds reports whether text matches [SubMillisecondPattern]. The regular expression would take a
-// fifth of the time for a record, and the parsed time has only nine decimals.
-func hasSubMilliseconds(text []byte) bool {
-	decimals := 0
-	inFraction := false
-	for _, c := range text {
-		if c < '0' || c > '9' {
-			decimals = 0
-			inFraction = c == '.' || c == ','
-			continue
-		}
-		decimals++
-		if inFraction && decimals > 3 && c != '0' {
-			return true
-		}
-	}
-	return false
-}
+var subMillisecond = sync.OnceValue(func() *regexp.Regexp { return regexp.MustCompile(SubMillisecondPattern) })
 
 // parseTimestamp converts the "timestamp" of a JSON record (an RFC 3339 string, a number or null) to Unix milliseconds.
 // If the member is missing, it returns nowMillis. For null, it returns Kafka's "no timestamp", -1.
@@ -196,10 +180,11 @@ func parseTimestamp(raw jsontext.Value, nowMillis int64) (int64, error) {
 	}
 	text := bytesOf(raw)
 	t, err := units.ParseInstant(string(text), nil)
+	fraction := bytes.IndexAny(text, ".,") // the pattern is slow, so it gets only the rest of the text
 	switch {
 	case err != nil:
 		return 0, fmt.Errorf(`"timestamp":%.50s: %w`, raw, err)
-	case hasSubMilliseconds(text):
+	case fraction >= 0 && subMillisecond().Match(text[fraction:]):
 		return 0, fmt.Errorf(`"timestamp":%.50s: a record stores only milliseconds, so write at most three decimals`,
 			raw)
 	case t.UnixMilli() == noTimestamp:
@@ -212,24 +197,11 @@ func parseTimestamp(raw jsontext.Value, nowMillis int64) (int64, error) {
 // bytesOf returns the bytes for which a valid JSON value stands: nil for null, the content of a string, and the text of
 // any other value. The result may point into raw.
 func bytesOf(raw jsontext.Value) []byte {
-	switch {
-	case raw.Kind() == 'n':
+	switch raw.Kind() {
+	case 'n':
 		return nil
-	case raw.Kind() != '"':
-		return raw
-	case bytes.IndexByte(raw, '\\') < 0:
-		return raw[1 : len(raw)-1]
+	case '"':
+		return jsonscan.Unquote(raw)
 	}
-	// jsontext.AppendUnquote would validate the string again, which takes three times as long.
-	content := make([]byte, 0, len(raw))
-	for i := 1; i < len(raw)-1; i++ {
-		if raw[i] != '\\' {
-			content = append(content, raw[i])
-			continue
-		}
-		r, size := parseEscape(raw[i:])
-		content = utf8.AppendRune(content, r)
-		i += size - 1
-	}
-	return content
+	return raw
 }

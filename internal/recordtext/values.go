@@ -2,9 +2,10 @@ package recordtext
 
 import (
 	"bytes"
-	"fmt"
 
 	"github.com/go-json-experiment/json/jsontext"
+
+	"github.com/zue-log/zue/internal/schema/jsonscan"
 )
 
 // ValueFormat says how the value of a record is written in JSON. The log stores only bytes, so the reader has to
@@ -39,23 +40,19 @@ const maxEmbeddedDepth = 50
 
 // tooDeep reports whether valid JSON is nested deeper than maxEmbeddedDepth.
 func tooDeep(value []byte) bool {
-	// Fast path: a value with few brackets cannot be deep. This avoids the decoder, which allocates.
+	// A value with few brackets cannot be deep, and counting them is much faster than reading the tokens.
 	if bytes.Count(value, []byte("["))+bytes.Count(value, []byte("{")) <= maxEmbeddedDepth {
 		return false
 	}
-	return checkTokens(value, jsontext.AllowDuplicateNames(true)) != nil
-}
-
-// checkTokens returns the first mistake in the JSON value with which text begins. That includes a nesting of more than
-// maxEmbeddedDepth.
-func checkTokens(text []byte, options ...jsontext.Options) error {
-	decoder := jsontext.NewDecoder(bytes.NewBuffer(text), options...)
-	for decoder.StackDepth() <= maxEmbeddedDepth {
-		if _, err := decoder.ReadToken(); err != nil || decoder.StackDepth() == 0 {
-			return err
+	const allowDuplicateNames = true
+	r := jsonscan.Open(value, allowDuplicateNames)
+	defer r.Close()
+	for r.StackDepth() <= maxEmbeddedDepth {
+		if _, err := r.ReadToken(); err != nil {
+			return false // the end of the value
 		}
 	}
-	return fmt.Errorf("the decoded JSON is nested more than %d levels deep", maxEmbeddedDepth)
+	return true
 }
 
 // appendValueMembers appends a record's value as a JSON member. If the value is embedded as raw JSON and loses white

@@ -1,4 +1,5 @@
-// Package jsonscan reads the tokens, numbers and trees of JSON for all schema languages, with few allocations.
+// Package jsonscan reads the tokens, numbers and trees of JSON with few allocations, for the schema languages,
+// filters and the checksums of decoded records.
 package jsonscan
 
 import (
@@ -74,6 +75,22 @@ func (r *Reader) Next() error {
 // AtEnd reports whether only white space follows the value that has been read.
 func (r *Reader) AtEnd() bool {
 	return len(bytes.TrimLeft(r.input[r.InputOffset():], " \t\r\n")) == 0
+}
+
+// More reports whether the open object or array has another element. It is also true before a mistake in the text, which
+// the next read then returns.
+func (r *Reader) More() bool {
+	kind := r.PeekKind()
+	return kind != '}' && kind != ']'
+}
+
+// Unquote returns the content of a valid JSON string. The result may point into quoted.
+func Unquote(quoted []byte) []byte {
+	if bytes.IndexByte(quoted, '\\') < 0 {
+		return quoted[1 : len(quoted)-1]
+	}
+	content, _ := jsontext.AppendUnquote(make([]byte, 0, len(quoted)), quoted)
+	return content
 }
 
 // PlainPrefix returns how many bytes at the beginning of text need no escape in a string.

@@ -87,7 +87,7 @@ func (t *treeReader) read(check func(isMember bool) error, isMember bool) (*Valu
 
 func (t *treeReader) readItems(check func(isMember bool) error, v *Value) error {
 	items := make([]*Value, 0, 16)
-	for kind := t.PeekKind(); kind != '}' && kind != ']'; kind = t.PeekKind() {
+	for t.More() {
 		item, err := t.read(check, v.Kind == '{')
 		if err != nil {
 			return err
