@@ -106,6 +106,9 @@ func (m *Meter) Acquire(n int) error {
 	return m.Account.Take(ctx, int64(n))
 }
 
+// Adopt makes n bytes from [Meter.Acquire] a part of the current request's memory.
+func (m *Meter) Adopt(n int) { m.requestBytes += n }
+
 // Taken returns the bytes that the current request has taken.
 func (m *Meter) Taken() int { return m.requestBytes }
 

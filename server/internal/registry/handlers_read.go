@@ -222,22 +222,20 @@ func (r *Service) ParsedVersion(
 	return b.ID, parsed, err
 }
 
-// Convert calls convert, which decodes or encodes one key or value and must not wait, when it is the client's turn.
-func (r *Service) Convert(c *broker.Caller, convert func()) error {
+// BeginConverting waits for the client's turn to decode or encode keys and values. The caller must call leave before it
+// waits for anything else.
+func (r *Service) BeginConverting(c *broker.Caller) (leave func(), err error) {
 	slots := r.broker.Limits.Conversions
-	leave, entered := slots.TryEnter(r.broker.Limits.Stopping, c.Meter.Owner())
-	if !entered { // the timers for a wait cost more than converting a small record
-		ctx, cancel := r.parserContext(c)
-		defer cancel()
-		var err error
-		if leave, err = slots.Enter(ctx, c.Meter.Owner()); err != nil {
-			r.broker.Limits.Reached.Busy.Add()
-			return errcode.New(errcode.Overloaded, "too many records wait to be decoded or encoded: retry")
-		}
+	if leave, entered := slots.TryEnter(r.broker.Limits.Stopping, c.Meter.Owner()); entered {
+		return leave, nil // the timers for a wait cost more than converting a small record
 	}
-	defer leave()
-	convert()
-	return nil
+	ctx, cancel := r.parserContext(c)
+	defer cancel()
+	if leave, err = slots.Enter(ctx, c.Meter.Owner()); err != nil {
+		r.broker.Limits.Reached.Busy.Add()
+		return nil, errcode.New(errcode.Overloaded, "too many records wait to be decoded or encoded: retry")
+	}
+	return leave, nil
 }
 
 // RenderSchema returns the text of a registered schema as Confluent's parameter "format" asks for it.

@@ -116,7 +116,7 @@ type atomicAppend struct {
 	records          [][]batch.Record // records[i] holds the records of batches[i]
 	partitionNumbers []uint32         // element i is the cluster-wide number of the partition of batches[i]
 	slots            []recordSlot     // one for each record, in request order
-	encoding         recordtext.Encoding
+	codec            *codec
 
 	keySearch   broker.KeySearch
 	copiedBytes int // the approximate memory of the copies of tombstones
@@ -166,8 +166,7 @@ func (x *session) prepareAppend(appends []newAppend) (*atomicAppend, error) {
 // groupByPartition groups the records of appends by partition, using this node's current topic metadata, which may be
 // stale.
 func (x *session) groupByPartition(appends []newAppend) (*atomicAppend, error) {
-	e := new(atomicAppend)
-	e.encoding.Encode = new(x.newCodec()).encode
+	e := &atomicAppend{codec: x.newCodec()}
 	now := time.Now().UnixMilli()
 	for i := range appends {
 		if err := e.add(&x.caller, &appends[i], now); err != nil {
@@ -258,9 +257,11 @@ func (e *atomicAppend) add(c *broker.Caller, a *newAppend, now int64) error {
 
 // decode converts the records of a. partition is the one that a names for all of them, or [recordtext.NoPartition].
 func (e *atomicAppend) decode(a *newAppend, partition int, now int64) ([]recordtext.Record, error) {
+	defer e.codec.endSlice()
+	encoding := recordtext.Encoding{Encode: e.codec.encode}
 	records := make([]recordtext.Record, len(a.Records))
 	for i := range a.Records {
-		r, err := (*recordtext.Object)(&a.Records[i]).Record(now, &e.encoding)
+		r, err := (*recordtext.Object)(&a.Records[i]).Record(now, &encoding)
 		switch {
 		case err != nil:
 			return nil, errcode.New(recordErrorKind(err), "record %d for %s: %w", i+1, a.Topic, err)

@@ -1,7 +1,6 @@
 package web
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"time"
@@ -25,30 +24,95 @@ const (
 	encodedFactor = 4
 	// maxCodecTime limits the decoding or encoding of a request that, unlike a read, cannot be continued with a cursor.
 	maxCodecTime = 10 * time.Second
+	// codecSlice is how long a codec keeps its slot, its working memory and its schemas.
+	codecSlice = 250 * time.Microsecond
 )
 
-// codec decodes and encodes the keys and values of one request with their schemas. It caches nothing, so that a stream
-// notices new schemas and revoked permissions. Its methods can wait, which sends the buffered part of the response.
-// The memory of their results stays reserved until the caller releases it.
+// codec decodes and encodes the keys and values of one request with their schemas. Its methods can wait, which sends
+// the buffered part of the response. The memory of their results stays reserved until the caller releases it.
+//
+// Looking up a schema and acquiring a slot and memory take as long as converting a small value. So a codec keeps the
+// three for codecSlice, but never while its request waits. Other users thus get their turn, and a stream notices new
+// schemas and revoked permissions. The caller must call endSlice after the last conversion.
 type codec struct {
 	caller      *broker.Caller
 	schemas     *registry.Service
 	spent       time.Duration // on keys and values with schemas, and on the filter of a read
 	filterTimer filterTimer
+
+	sliceEnd     time.Time
+	found        []foundSchema
+	leaveSlot    func() // nil without a slot in limit.Limits.Conversions
+	workingBytes int    // reserved for the result of the next conversion
+
 	// failure is the first error that is no property of a record, such as a lack of memory, or that says
 	// that a read's filter has exceeded its limits. It ends all decoding.
 	failure error
 }
 
+// foundSchema is the result of looking up a schema.
+type foundSchema struct {
+	choice recordtext.SchemaChoice
+	id     int32
+	parsed format.Schema
+}
+
 // newCodec returns the codec for the session's current request.
-func (x *session) newCodec() codec {
-	return codec{caller: &x.caller, schemas: x.server.options.Schemas}
+func (x *session) newCodec() *codec {
+	x.out.codec = &codec{caller: &x.caller, schemas: x.server.options.Schemas}
+	return x.out.codec
+}
+
+// acquire gets a slot for conversions and at least n bytes of working memory, unless c has them already.
+func (c *codec) acquire(n int) (err error) {
+	if c.leaveSlot != nil && n <= c.workingBytes {
+		return nil
+	}
+	c.release()
+	if err := c.caller.Meter.Acquire(n); err != nil {
+		return err
+	}
+	c.workingBytes = n
+	c.leaveSlot, err = c.schemas.BeginConverting(c.caller)
+	return err
+}
+
+// release gives back the slot and the working memory.
+func (c *codec) release() {
+	if c.leaveSlot != nil {
+		c.leaveSlot()
+		c.leaveSlot = nil
+	}
+	c.caller.Meter.Account.GiveBack(int64(c.workingBytes))
+	c.workingBytes = 0
+}
+
+// endSlice gives up all that c keeps between conversions.
+func (c *codec) endSlice() {
+	c.release()
+	c.found = nil
+}
+
+// keepResult reserves n bytes for the result of a conversion, without waiting. If they are not free, it uses the working
+// memory, and returns how much is still missing.
+func (c *codec) keepResult(n int) (missing int) {
+	if c.caller.Meter.TryTake(n) {
+		return 0
+	}
+	adopted := min(n, c.workingBytes)
+	c.caller.Meter.Adopt(adopted)
+	c.workingBytes -= adopted
+	c.release()
+	return n - adopted
 }
 
 // decodeRecord sets the decoded key and value of r. If c.failure is set afterwards, another attempt may decode more.
 func (c *codec) decodeRecord(r *recordtext.Record) {
 	r.DecodedKey = c.decode(r.Key)
 	r.DecodedValue = c.decode(r.Value)
+	if c.failure != nil || r.DecodedKey == nil && r.DecodedValue == nil {
+		c.endSlice() // only conversions read the clock
+	}
 }
 
 // decode returns nil unless data is in the wire format and the cluster uses schemas.
@@ -75,31 +139,32 @@ func (c *codec) decode(data []byte) *recordtext.Decoded {
 // decodePayload returns an error if it does not get the schema or the memory.
 func (c *codec) decodePayload(id int32, payload []byte) (*recordtext.Decoded, error) {
 	defer c.finishStep(time.Now())
-	parsed, err := c.schemas.ParsedSchema(c.caller, id)
+	s, err := c.find(recordtext.SchemaChoice{ID: id})
 	if err != nil {
 		return nil, err
 	}
-	meter := c.caller.Meter
-	before := meter.Taken()
 	maxBytes := min(decodedBaseBytes+decodedFactor*len(payload), maxDecodedBytes)
 	// Reserve only the result. The limit on concurrent conversions bounds the memory for the work.
-	if err := meter.Take(limit.GrowthFactor * maxBytes); err != nil {
+	if err := c.acquire(limit.GrowthFactor * maxBytes); err != nil {
 		return nil, err
 	}
-	var decoded *recordtext.Decoded
-	decode := func() { decoded = recordtext.DecodePayload(parsed, id, payload, maxBytes) }
-	if err := c.schemas.Convert(c.caller, decode); err != nil {
-		return nil, err
-	}
+	decoded := recordtext.DecodePayload(s.parsed, id, payload, maxBytes)
 	// What remains is the JSON, and the names of its members, which are collected when it is validated.
-	meter.Keep(before + len(decoded.JSON))
-	return decoded, meter.Take((bodyFactor - 1) * len(decoded.JSON))
+	if missing := c.keepResult(bodyFactor * len(decoded.JSON)); missing > 0 {
+		return decoded, c.caller.Meter.Take(missing)
+	}
+	return decoded, nil
 }
 
-// finishStep accounts for the time of one key or value, and lets other connections run.
+// finishStep accounts for the time of one key or value. After codecSlice, it lets other connections run.
 func (c *codec) finishStep(began time.Time) {
-	c.spent += time.Since(began)
-	c.caller.Meter.Yield()
+	took := time.Since(began)
+	c.spent += took
+	if began.Add(took).After(c.sliceEnd) {
+		c.endSlice()
+		c.caller.Meter.Yield()
+		c.sliceEnd = time.Now().Add(codecSlice)
+	}
 }
 
 // checkTime returns an error once the request has used up maxCodecTime.
@@ -117,38 +182,43 @@ func (c *codec) encode(choice recordtext.SchemaChoice, text []byte) ([]byte, err
 		return nil, err
 	}
 	defer c.finishStep(time.Now())
-	id, parsed, err := c.find(choice)
+	s, err := c.find(choice)
 	if err != nil {
 		return nil, err
 	}
-	meter := c.caller.Meter
-	before := meter.Taken()
-	if err := meter.Take(decodedBaseBytes + encodedFactor*len(text)); err != nil {
+	if err := c.acquire(decodedBaseBytes + encodedFactor*len(text)); err != nil {
 		return nil, err
 	}
-	var encoded []byte
-	busy := c.schemas.Convert(c.caller,
-		func() { encoded, err = recordtext.EncodeJSON(parsed, id, text, choice.Message) })
-	if err := cmp.Or(busy, err); err != nil {
+	encoded, err := recordtext.EncodeJSON(s.parsed, s.id, text, choice.Message)
+	if err != nil {
 		return nil, err
 	}
 	// The result is copied once more, into a batch. Defaults can make it much longer than expected. Waiting for memory
 	// would then let many requests hold such results.
-	needed := before + cap(encoded) + len(encoded)
-	meter.Keep(needed)
-	if missing := needed - meter.Taken(); missing > 0 && !meter.TryTake(missing) {
+	if missing := c.keepResult(cap(encoded) + len(encoded)); missing > 0 && !c.caller.Meter.TryTake(missing) {
 		return nil, limit.ErrExhausted
 	}
 	return encoded, nil
 }
 
-// find returns the chosen schema and its id.
-func (c *codec) find(choice recordtext.SchemaChoice) (int32, format.Schema, error) {
-	if choice.Subject != "" {
-		return c.schemas.ParsedVersion(c.caller, choice.Subject, choice.Version)
+// find returns the chosen schema.
+func (c *codec) find(choice recordtext.SchemaChoice) (s foundSchema, err error) {
+	for i := range c.found {
+		if c.found[i].choice == choice {
+			return c.found[i], nil
+		}
 	}
-	parsed, err := c.schemas.ParsedSchema(c.caller, choice.ID)
-	return choice.ID, parsed, err
+	c.release() // the registry can wait for the leader or for the parser
+	s = foundSchema{choice: choice, id: choice.ID}
+	if choice.Subject != "" {
+		s.id, s.parsed, err = c.schemas.ParsedVersion(c.caller, choice.Subject, choice.Version)
+	} else {
+		s.parsed, err = c.schemas.ParsedSchema(c.caller, choice.ID)
+	}
+	if err == nil {
+		c.found = append(c.found, s)
+	}
+	return s, err
 }
 
 // recordErrorKind classifies an error of [recordtext.Object.Record].

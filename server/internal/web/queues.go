@@ -115,6 +115,7 @@ func receive(x *session, in *jobsOfGroup) (*struct{}, error) {
 	w.body = append(w.buffer(), `{"deliveries":[`...)
 	separator := ""
 	codec := x.newCodec()
+	defer codec.endSlice()
 	for _, p := range got.Partitions {
 		err := p.Records(&x.caller, func(rec *batch.Record, deliveries int) {
 			defer x.Meter.Keep(x.Meter.Taken())

@@ -116,7 +116,7 @@ type readRequest struct {
 	filter     *filter.Filter // nil: any record
 	headMemory int            // bytes of memory reserved for the request line, the headers and the filter
 
-	codec codec
+	codec *codec
 	// afterLastScanned is the cursor after the last record that was examined completely, or else the start cursor.
 	afterLastScanned broker.Cursor
 
@@ -149,6 +149,8 @@ func (x *session) read(topics []string, s *Selection) (err error) {
 			return err
 		}
 	}
+	r.codec = x.newCodec()
+	defer r.codec.endSlice()
 	if err := r.compileFilter(); err != nil {
 		return err
 	}
@@ -159,7 +161,6 @@ func (x *session) read(topics []string, s *Selection) (err error) {
 	if !backward {
 		r.notBefore = r.earliestTime()
 	}
-	r.codec = x.newCodec()
 	r.afterLastScanned = r.reader.Cursor()
 	if x.wantsStream() {
 		return r.follow()
@@ -358,6 +359,7 @@ func (r *readRequest) forward(maxWait time.Duration, visit broker.Visit) (advanc
 	}
 	r.codec.filterTimer = filterTimer{} // a wait for records is no work
 	advanced, err = r.reader.Forward(min(maxWait, pollTime), visit)
+	r.codec.endSlice()
 	if errors.Is(err, errcode.Throttled) && r.wantsStream() {
 		return false, r.caller.Pause(broker.ThrottlePause)
 	}
@@ -453,8 +455,11 @@ func (r *readRequest) recordWriter(prefix func([]byte) []byte, suffix string) br
 		inTime := r.notBefore.IsZero() || !time.UnixMilli(rec.Timestamp).Before(r.notBefore)
 		if inTime && !r.Raw {
 			r.codec.decodeRecord(&rec)
+		} else {
+			r.codec.endSlice()
 		}
-		matches := inTime && r.codec.failure == nil && r.search.Matches(rec.Readable()) && r.passesFilter(&rec)
+		matches := inTime && r.codec.failure == nil &&
+			(r.search == nil || r.search.Matches(rec.Readable())) && r.passesFilter(&rec)
 		if r.codec.failure != nil {
 			return false
 		}

@@ -8,7 +8,6 @@ import (
 	"github.com/zue-log/zue/internal/filter"
 	"github.com/zue-log/zue/internal/recordtext"
 	"github.com/zue-log/zue/server/internal/errcode"
-	"github.com/zue-log/zue/server/internal/limit"
 )
 
 // A filter may take freeFilterSteps for each record, and one more for each byte of the record. Each further step counts
@@ -16,12 +15,17 @@ import (
 const freeFilterSteps = 1000
 
 // filterMeter accounts for a filter's memory and time, and ends the evaluation if nobody waits for its result.
-type filterMeter struct{ *limit.Meter }
+type filterMeter struct{ codec *codec }
+
+// Take implements [filter.Meter].
+func (m filterMeter) Take(n int) error { return m.codec.caller.Meter.Take(n) }
 
 // Yield implements [filter.Meter].
 func (m filterMeter) Yield() error {
-	m.Meter.Yield()
-	if m.Gone() {
+	m.codec.endSlice()
+	meter := m.codec.caller.Meter
+	meter.Yield()
+	if meter.Gone() {
 		return errcode.New(errcode.Overloaded, "the client has closed the connection")
 	}
 	return nil
@@ -41,7 +45,7 @@ func (t *filterTimer) start() {
 	}
 }
 
-// stop ends the evaluation of a record. After about 50 µs of work, it adds the time to c, and yields the processor.
+// stop ends the evaluation of a record. After about 50 µs of work, it adds the time to c.
 func (t *filterTimer) stop(steps int, c *codec) {
 	const stepsPerRecord, stepsPerReading = 20, 1000
 	t.stepsLeft -= stepsPerRecord + steps
@@ -57,11 +61,12 @@ func (r *readRequest) compileFilter() error {
 		return nil
 	}
 	// The limit on concurrent conversions bounds the processors and the temporary memory that compiling can take.
-	var err error
-	compile := func() { r.filter, err = filter.Compile(r.Filter) }
-	if busy := r.server.options.Schemas.Convert(&r.caller, compile); busy != nil {
-		return busy
+	if err := r.codec.acquire(0); err != nil {
+		return err
 	}
+	var err error
+	r.filter, err = filter.Compile(r.Filter)
+	r.codec.release()
 	if err != nil {
 		return errcode.New(invalidFilter, "filter: %v", err)
 	}
@@ -76,9 +81,9 @@ func (r *readRequest) passesFilter(rec *recordtext.Record) bool {
 		return true
 	}
 	r.codec.filterTimer.start()
-	defer func() { r.codec.filterTimer.stop(r.filter.Steps, &r.codec) }()
+	defer func() { r.codec.filterTimer.stop(r.filter.Steps, r.codec) }()
 	defer r.Meter.Keep(r.Meter.Taken())
-	matches, err := r.filter.Matches(rec, filterMeter{r.Meter})
+	matches, err := r.filter.Matches(rec, filterMeter{r.codec})
 	// Without this, a user with a small quota could keep the processors busy by filtering tiny records.
 	if excess := r.filter.Steps - freeFilterSteps - sizeOf(&rec.Record); excess > 0 {
 		r.caller.Rates().ChargeReadWork(excess)

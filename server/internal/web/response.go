@@ -35,6 +35,7 @@ type response struct {
 	// body holds the bytes that are not sent yet. Call buffer before appending to it.
 	body   []byte
 	pooled *[]byte // the pool's buffer that backs body, or nil if none is borrowed
+	codec  *codec  // of the request, or nil
 
 	headOnly   bool // the method is HEAD
 	http10     bool // the client speaks HTTP/1.0, which has no chunks
@@ -96,6 +97,9 @@ func (w *response) flushIfFull(body []byte) (rest []byte, failed bool) {
 // flush sends the buffered part of the body and releases all buffers, for example before a wait. Bytes that a slow
 // client has not read yet count against the connection's memory limit.
 func (w *response) flush() error {
+	if w.codec != nil {
+		w.codec.endSlice()
+	}
 	if len(w.body) > 0 {
 		if !w.headSent {
 			w.closing = w.closing || w.http10 // without chunks, only closing the connection can end the body

@@ -118,6 +118,7 @@ func (x *session) serveRequest() bool {
 	err := x.out.end()
 	x.server.options.Metrics.countResponse(x.out.status)
 	x.head, x.request, x.body, x.caller = nil, nil, nil, broker.Caller{}
+	x.out.codec = nil
 	// Release the memory reserved for the request, and for waiting for records.
 	x.Meter.FreeRequest()
 	x.Meter.HoldSession(0)
