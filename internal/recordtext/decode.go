@@ -180,11 +180,15 @@ func parseTimestamp(raw jsontext.Value, nowMillis int64) (int64, error) {
 	}
 	text := bytesOf(raw)
 	t, err := units.ParseInstant(string(text), nil)
-	fraction := bytes.IndexAny(text, ".,") // the pattern is slow, so it gets only the rest of the text
+	// The pattern is slow, so it gets only the part that can match. The usual ".123" is too short to be searched at all.
+	var fraction []byte
+	if at := bytes.IndexAny(text, ".,"); at >= 0 {
+		fraction = bytes.TrimSuffix(text[at:], []byte("Z"))
+	}
 	switch {
 	case err != nil:
 		return 0, fmt.Errorf(`"timestamp":%.50s: %w`, raw, err)
-	case fraction >= 0 && subMillisecond().Match(text[fraction:]):
+	case subMillisecond().Match(fraction):
 		return 0, fmt.Errorf(`"timestamp":%.50s: a record stores only milliseconds, so write at most three decimals`,
 			raw)
 	case t.UnixMilli() == noTimestamp:
