@@ -87,6 +87,31 @@ func TestAPIDecodesOnlyWithPermission(t *testing.T) {
 	require.Empty(t, a.As("reader").Page(path+"?search=count").Records)
 }
 
+// A request keeps its schemas, its slot and its working memory from one record to the next, but not while it waits.
+func TestAPIConvertsBesideWaitingStream(t *testing.T) {
+	t.Parallel()
+	budget := limit.NewBudget(64<<20, 64<<20)
+	addr, _, _ := servertest.Start(t, storage.Options{}, fullPages, func(o *broker.Options) { o.Limits.Requests = budget })
+	a := servertest.NewAPI(t, addr)
+	addCountSchema(a, "counts")
+	a.Register("names", `"string"`)
+	const path = "/v1/topics/default/records"
+	const record = `{"key_subject":"names","key_decoded":"k","value_subject":"counts","value_decoded":{"count":7}}`
+	s := a.Follow(path)
+	for range 2 { // the stream has the same owner, who has only one slot
+		a.Want(http.StatusOK, "POST "+path, `{"records":[`+strings.Repeat(record+",", 99)+record+`]}`)
+		for range 100 {
+			data, err := s.Next()
+			require.NoError(t, err)
+			require.Regexp(t, `"key_schema_id":2,"key_decoded":"k",.*"value_schema_id":1,"value_decoded":{"count":7}`, data)
+		}
+	}
+	require.Eventually(t, func() bool {
+		taken, _ := budget.Usage()
+		return taken < 128<<10
+	}, time.Minute, time.Millisecond, "the working memory is released")
+}
+
 // A search that has no memory to decode a record must not move its cursor past that record.
 func TestAPIDecodesAfterTemporaryFailure(t *testing.T) {
 	t.Parallel()
