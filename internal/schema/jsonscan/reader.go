@@ -77,8 +77,8 @@ func (r *Reader) AtEnd() bool {
 	return len(bytes.TrimLeft(r.input[r.InputOffset():], " \t\r\n")) == 0
 }
 
-// More reports whether the open object or array has another element. It is also true before a mistake in the text, which
-// the next read then returns.
+// More reports whether the open object or array has another element. It is also true before a mistake in the text,
+// which the next read then returns.
 func (r *Reader) More() bool {
 	kind := r.PeekKind()
 	return kind != '}' && kind != ']'

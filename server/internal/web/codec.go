@@ -93,8 +93,8 @@ func (c *codec) endSlice() {
 	c.found = nil
 }
 
-// keepResult reserves n bytes for the result of a conversion, without waiting. If they are not free, it uses the working
-// memory, and returns how much is still missing.
+// keepResult reserves n bytes for the result of a conversion, without waiting. If they are not free, it uses the
+// working memory, and returns how much is still missing.
 func (c *codec) keepResult(n int) (missing int) {
 	if c.caller.Meter.TryTake(n) {
 		return 0
