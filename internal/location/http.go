@@ -10,8 +10,6 @@ import (
 	"regexp"
 	"sync"
 	"time"
-
-	_ "golang.org/x/crypto/x509roots/fallback" // for machines without CA certificates, such as the container image
 )
 
 const (
