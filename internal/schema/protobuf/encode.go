@@ -173,10 +173,12 @@ func (e *encoder) refuse(reason string) error { return fmt.Errorf("%.1000s", rea
 
 func (e *encoder) expect(kind jsontext.Kind) error {
 	if e.in.Kind != kind {
-		return e.refuse("unexpected token")
+		return e.refuse("expected " + kindNames[kind] + ", not")
 	}
 	return nil
 }
+
+var kindNames = map[jsontext.Kind]string{'{': "an object", '[': "an array", '"': "a string"}
 
 // begin starts a field that has a length, and returns the position of its content, which end needs.
 func (e *encoder) begin(number protowire.Number) int {
