@@ -3,6 +3,7 @@ package storage
 import (
 	"errors"
 	"fmt"
+	"math"
 	"runtime/debug"
 	"slices"
 
@@ -89,10 +90,20 @@ func (l *Log) ReadPartition(
 // false if there is no such batch. If the batch is uncommitted, global is at least [Log.EndOffset]. Errors are those of
 // ReadPartition.
 func (l *Log) Locate(partition uint32, offset uint64) (first, global uint64, found bool, err error) {
+	return LocateNear(l, partition, offset, Anywhere)
+}
+
+// Anywhere makes [LocateNear] exact for every batch.
+const Anywhere = math.MaxUint64
+
+// LocateNear is like [Log.Locate], for a caller that only compares the global offsets of the batch's records with near.
+// Unless near lies within the batch's entry, global is that of the entry's first record, which gives the same answers.
+// That saves reading the entry's table, which can list thousands of batches.
+func LocateNear(l *Log, partition uint32, offset, near uint64) (first, global uint64, found bool, err error) {
 	s, err := l.readConsistent(func() (*segment, error) {
 		s, rows, err := l.rowsFrom(*l.segments.Load(), partition, offset, 1)
 		if err == nil && s != nil {
-			first, global, err = s.globalOffset(rows)
+			first, global, err = s.globalOffset(rows, near)
 		}
 		return s, err
 	})
@@ -106,30 +117,27 @@ func (l *Log) Locate(partition uint32, offset uint64) (first, global uint64, fou
 
 // globalOffset returns the base offset of the batch that rows[0] locates, in two numberings: within its partition, and
 // globally, counting the records of all partitions. The partition index does not store global offsets, so they are
-// computed from the table that lists the batches of the entry.
-func (s *segment) globalOffset(rows partitionRows) (inPartition, global uint64, err error) {
+// computed from the table that lists the batches of the entry. [LocateNear] describes near.
+func (s *segment) globalOffset(rows partitionRows, near uint64) (inPartition, global uint64, err error) {
 	defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
 	target := rows.row(0)
 	pos, h, err := s.entryAt(target.FilePos)
 	if err != nil {
 		return 0, 0, err
 	}
+	if near != Anywhere && (near <= h.Offset || near >= h.Offset+uint64(h.OffsetCount)) {
+		return target.BaseOffset, h.Offset, nil
+	}
 	bodyStart, bodyEnd := pos+layout.EntryHeaderSize, pos+layout.EntryHeaderSize+int64(h.BodyLen)
 	if bodyEnd > s.endFilePos.Load() {
 		return 0, 0, s.corruptBatch(&target, layout.ErrShortEntry)
 	}
-	table, err := batch.ParseCleaned(s.data[bodyStart:bodyEnd])
-	if err != nil || batch.Checksum(table) != h.BodyCRC {
-		return 0, 0, s.corruptBatch(&target, layout.ErrBodyCRC)
-	}
-	// The entry's header has the global offset of its first batch. Add the batches that precede ours.
-	global = h.Offset
-	for i := range table.Len() {
-		row := table.Row(i)
-		if row.Partition == target.Partition && row.Offset == target.BaseOffset {
-			return target.BaseOffset, global, nil
+	table := batch.UncheckedTable(s.data[bodyStart:bodyEnd])
+	if batch.Checksum(table) == h.BodyCRC {
+		// The entry's header has the global offset of its first batch. Add the batches that precede ours.
+		if before, found := table.OffsetsBefore(target.Partition, target.BaseOffset); found {
+			return target.BaseOffset, h.Offset + before, nil
 		}
-		global += uint64(row.Count)
 	}
 	return 0, 0, s.corruptBatch(&target, layout.ErrBodyCRC)
 }

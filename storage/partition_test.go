@@ -93,6 +93,13 @@ func (m *partitionModel) check(l *Log, partition uint32) {
 	require.Equal(m.t, len(want) > 0, found)
 	if found {
 		require.Equal(m.t, []uint64{want[0].offset, want[0].global}, []uint64{first, global})
+		for near := max(global, 5) - 5; near < global+10; near++ {
+			_, rough, _, err := LocateNear(l, partition, from, near)
+			require.NoError(m.t, err)
+			for i := range uint64(len(want[0].values)) {
+				require.Equal(m.t, global+i >= near, rough+i >= near)
+			}
+		}
 	}
 	for {
 		got, lease, err := l.ReadPartition(nil, partition, from, end, Limit{Bytes: 1 + m.rng.IntN(2000)})

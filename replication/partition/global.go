@@ -4,6 +4,7 @@ import (
 	"sort"
 
 	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/storage"
 )
 
 // GlobalOffset converts an offset of a partition to the record's global offset, its number in the log that all
@@ -11,6 +12,11 @@ import (
 // stored is false, and the result is that of the next batch, or else the end of the log. A greater offset therefore
 // never has a lower result.
 func (r Reader) GlobalOffset(partition uint32, offset uint64) (global uint64, stored bool, err error) {
+	return r.globalOffsetNear(partition, offset, storage.Anywhere)
+}
+
+// globalOffsetNear is like GlobalOffset, but the result may be good only for a comparison with the global offset near.
+func (r Reader) globalOffsetNear(partition uint32, offset, near uint64) (global uint64, stored bool, err error) {
 	for {
 		objects, err := r.tieredObjectsFrom(partition, offset)
 		if err != nil {
@@ -19,7 +25,7 @@ func (r Reader) GlobalOffset(partition uint32, offset uint64) (global uint64, st
 		if len(objects) > 0 {
 			return r.tieredGlobalOffset(&objects[0], offset)
 		}
-		global, stored, err = r.localGlobalOffset(partition, offset)
+		global, stored, err = localGlobalOffset(r.Log, partition, offset, near)
 		// Try again if the offset was tiered during the lookup, because the local batch may have been removed.
 		if r.isLocal(partition, offset) {
 			return global, stored, err
@@ -54,11 +60,13 @@ func (r Reader) tieredGlobalOffset(o *catalog.Object, offset uint64) (global uin
 
 // localGlobalOffset converts a partition's offset to a global offset, the record's number across all partitions. It
 // searches only the local log. If no committed batch contains the offset, stored is false, and global is where the
-// partition's next batch begins, or the end of the log if there is no such batch.
-func (r Reader) localGlobalOffset(partition uint32, offset uint64) (global uint64, stored bool, err error) {
+// partition's next batch begins, or the end of the log if there is no such batch. See [storage.LocateNear] for near.
+func localGlobalOffset(
+	log *storage.Log, partition uint32, offset, near uint64,
+) (global uint64, stored bool, err error) {
 	// Read the end first. Otherwise a batch could be appended after the search, and the returned end would skip it.
-	end := r.Log.EndOffset()
-	batchOffset, batchGlobalOffset, found, err := r.Log.Locate(partition, offset)
+	end := log.EndOffset()
+	batchOffset, batchGlobalOffset, found, err := storage.LocateNear(log, partition, offset, near)
 	if !found || batchGlobalOffset >= end {
 		return end, false, err
 	}
@@ -113,7 +121,7 @@ func (r Reader) localOffsetAt(partition uint32, globalOffset, startOffset, endOf
 	low, high := startOffset, endOffset
 	for step := uint64(1); low < high; step = min(2*step, endOffset) {
 		probe := probeNearEnd(low, high, step)
-		probeGlobalOffset, _, err := r.GlobalOffset(partition, probe)
+		probeGlobalOffset, _, err := r.globalOffsetNear(partition, probe, globalOffset)
 		switch {
 		case err != nil:
 			return 0, err

@@ -214,9 +214,9 @@ func (r Reader) scan(ctx context.Context, partition uint32, offset, end uint64) 
 	}
 }
 
-// OffsetAfter returns the offset after a batch of [Reader.Batches].
+// OffsetAfter returns the offset after a batch of [Reader.Batches]. If the batch is Unverified, so is the result.
 func OffsetAfter(b *storage.PartitionBatch) uint64 {
-	h, _ := batch.ParseHeader(b.Body) // the log has verified the batch
+	h, _ := batch.ParseHeader(b.Body) // fails only if the batch is damaged
 	return b.Offset + uint64(h.LastOffsetDelta) + 1
 }
 

@@ -38,7 +38,7 @@ func (r Reader) LocateRemovals(starts []catalog.Start) {
 // ignores the records of aborted transactions.
 func (r Reader) globalEndBefore(view *catalog.View, partition uint32, end uint64) (uint64, error) {
 	for end > view.Start {
-		global, stored, err := r.localGlobalOffset(partition, end-1)
+		global, stored, err := localGlobalOffset(r.Log, partition, end-1, storage.Anywhere)
 		if err == nil && !stored && !r.isLocal(partition, end-1) {
 			// Tiered objects have no aborted batches, and a download is needed only if end is inside an object.
 			global, stored, err = r.GlobalOffset(partition, end-1)

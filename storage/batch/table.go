@@ -63,21 +63,34 @@ func ParseTable(body []byte) (Table, error) { return parseTable(body, false) }
 // placeholder rows (see [Row.IsGap]). At least one batch must remain, and no two placeholders may be adjacent.
 func ParseCleaned(body []byte) (Table, error) { return parseTable(body, true) }
 
+// UncheckedTable returns the bytes at the start of body that claim to be its table, or nil if there are too few. It
+// takes constant time. The caller must compare the result with the checksum of a table that has passed [ParseCleaned].
+func UncheckedTable(body []byte) Table {
+	if len(body) < MinTableBytes {
+		return nil
+	}
+	rowCount := int(binary.LittleEndian.Uint32(body))
+	if rowCount == 0 || rowCount > (len(body)-4)/rowBytes {
+		return nil
+	}
+	return Table(body[:TableBytes(rowCount):TableBytes(rowCount)])
+}
+
 // parseTable validates and returns the table of contents of a log entry, which has a row for each batch. With
 // allowGaps, it also accepts the placeholder rows that the log cleaner leaves for removed batches.
 func parseTable(body []byte, allowGaps bool) (Table, error) {
 	if len(body) < TableBytes(1) {
 		return nil, fmt.Errorf("%w: %d bytes are too few for a table", ErrMalformed, len(body))
 	}
-	rowCount := int(binary.LittleEndian.Uint32(body))
-	if rowCount == 0 || rowCount > (len(body)-4)/rowBytes {
-		return nil, fmt.Errorf("%w: a table of %d rows in %d bytes", ErrMalformed, rowCount, len(body))
+	t := UncheckedTable(body)
+	if t == nil {
+		return nil, fmt.Errorf("%w: a table of %d rows in %d bytes",
+			ErrMalformed, binary.LittleEndian.Uint32(body), len(body))
 	}
-	t := Table(body[:TableBytes(rowCount):TableBytes(rowCount)])
 	size := int64(len(t))
 	offsetCount := uint64(0)
 	afterGap := false
-	for i := range rowCount {
+	for i := range t.Len() {
 		r := t.Row(i)
 		// A placeholder has only a count of offsets, and must not follow another one.
 		if allowGaps && !afterGap && r.Count > 0 && r == (Row{Partition: GapPartition, Count: r.Count}) {
@@ -122,6 +135,19 @@ func (t Table) Span() (span uint32) {
 		span += t.Row(i).Count
 	}
 	return span
+}
+
+// OffsetsBefore returns the number of offsets that the entry's batches occupy before the batch of a partition that
+// begins at offset. found is false if the table has no such batch.
+func (t Table) OffsetsBefore(partition uint32, offset uint64) (count uint64, found bool) {
+	le := binary.LittleEndian
+	for rows := t[min(4, len(t)):]; len(rows) >= rowBytes; rows = rows[rowBytes:] {
+		if le.Uint32(rows) == partition && le.Uint64(rows[8:]) == offset {
+			return count, true
+		}
+		count += uint64(le.Uint32(rows[4:]))
+	}
+	return 0, false
 }
 
 // Batches iterates over the rows and their encoded batches. body must be the bytes from which the table was parsed. For

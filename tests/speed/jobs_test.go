@@ -28,9 +28,10 @@ const writes, reads = "usual/produce", "usual/consume"
 func sections() []section {
 	flat := shape{copies: 1}
 	all := []section{
-		plainSection("usual", flat.value),
-		plainSection("tiny", func(r *rand.Rand) string { return fmt.Sprintf(`{"total":%d}`, r.IntN(501)) }),
-		plainSection("huge", shape{copies: 16, depth: 7}.value), // 500 kB
+		plainSection("usual", 12, flat.value),
+		plainSection("partitions", scaled(1000), flat.value),
+		plainSection("tiny", 12, func(r *rand.Rand) string { return fmt.Sprintf(`{"total":%d}`, r.IntN(501)) }),
+		plainSection("huge", 12, shape{copies: 16, depth: 7}.value), // 500 kB
 	}
 	for _, s := range []struct {
 		name string
@@ -59,8 +60,8 @@ func ask(r kmsg.Request) func(*bench) {
 
 // generate creates the topics "in" and "out", and the values. They are at most as many as those of the yardsticks, and
 // have at most about as many bytes.
-func (b *bench) generate(value func(*rand.Rand) string) {
-	b.check(b.zue.CreateTopics(b.Context(), 12, "in", "out"))
+func (b *bench) generate(partitions int, value func(*rand.Rand) string) {
+	b.check(b.zue.CreateTopics(b.Context(), partitions, "in", "out"))
 	r, count := rand.New(rand.NewPCG(1, 2)), scaled(100_000)
 	for size := 0; len(b.values) < count && size < 130*count; size += len(b.values[len(b.values)-1]) {
 		b.values = append(b.values, []byte(value(r)))
@@ -68,7 +69,7 @@ func (b *bench) generate(value func(*rand.Rand) string) {
 	b.write("values", bytes.Join(b.values, []byte("\n")))
 }
 
-func plainSection(name string, value func(*rand.Rand) string) section {
+func plainSection(name string, partitions int, value func(*rand.Rand) string) section {
 	s := section{name: name, jobs: []job{
 		{"produce", writes, command("$zue produce out <values")},
 		{"consume", reads, command("$zue consume in")},
@@ -87,7 +88,7 @@ func plainSection(name string, value func(*rand.Rand) string) section {
 		{"Kafka consume", reads, kafkaConsume},
 	}}
 	s.prepare = func(b *bench) {
-		b.generate(value)
+		b.generate(partitions, value)
 		b.shell("$zue produce in <values && $zue consume in --json >records")
 	}
 	return s
@@ -101,7 +102,7 @@ func schemaSection(name, language, schema string, value func(*rand.Rand) string)
 		{"HTTP read", reads, httpRead("")},
 	}}
 	s.prepare = func(b *bench) {
-		b.generate(value)
+		b.generate(12, value)
 		b.check(b.register("s", language, schema))
 		b.shell("$zue produce in --value-subject s <values")
 	}
