@@ -41,7 +41,7 @@ type Append struct {
 	Batches []Batch
 	// ResponseBytes is the memory that the caller keeps until Done, besides AppendOverhead for each batch.
 	ResponseBytes int
-	// The node may briefly delay single records and small independent batches, so that several share one log entry.
+	// The node may briefly delay single records and small batches, so that several share one log entry.
 	// Two hints tell it how long to wait. Last: the client has sent no further request. Alone: the client has no other
 	// append in flight.
 	Last, Alone bool
@@ -201,7 +201,9 @@ func (e *entry) fill(batches []Batch, sender catalog.UserHash) {
 	}
 	e.batches = batches
 	kind := e.request.Kind
-	e.append = core.Append{Data: data, Batches: rows, Independent: kind.independent(), Imported: kind == Import}
+	// One batch is atomic by itself, and so may share its log entry with other appends.
+	independent := kind.independent() || kind == Atomic && valid == 1
+	e.append = core.Append{Data: data, Batches: rows, Independent: independent, Imported: kind == Import}
 }
 
 // predictNextAppend predicts when the client will send its next append. The node uses this hint to decide how long to
@@ -282,6 +284,9 @@ func (e *entry) batchesDone(done *core.Append) {
 	err := e.broker.clientError(done.Err, done.Leader)
 	if request := e.request; !request.Kind.independent() {
 		// An atomic request has one overall result.
+		if done.Independent && err == nil {
+			err = e.broker.Error(done.Batches[0].Err)
+		}
 		for i := range e.batches {
 			err = e.batches[i].explainRefusal(err)
 		}

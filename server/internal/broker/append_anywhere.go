@@ -1,7 +1,6 @@
 package broker
 
 import (
-	"cmp"
 	"errors"
 	"slices"
 
@@ -107,13 +106,9 @@ func (c *Caller) appendLocally(batches []Batch) (outcome appendOutcome, err erro
 	done := make(chan struct{})
 	// Last and Alone tell the node that this client sends nothing else until it has the result.
 	a := Append{Batches: slices.Clone(batches), Last: true, Alone: true, Done: func() { close(done) }}
-	if len(batches) == 1 {
-		a.Kind = single
-	}
 	c.appendPaid(&a, a.Kind)
 	<-done
-	err = cmp.Or(a.Err, a.Batches[0].Err)
-	switch {
+	switch err = a.Err; {
 	case errors.Is(err, errcode.NotAtEnd):
 		// A conditional append has expected the wrong end offset, so report the actual ones. They are up to date,
 		// because the node refuses only once the conflicting appends are committed.

@@ -25,10 +25,8 @@ var (
 var (
 	// inTransaction is Produce, and also accepts transactional batches: see [Broker.AppendTransactional].
 	inTransaction = AppendKind{3}
-	// single is for one batch, which is atomic by itself, and so may share its log entry with other appends.
-	single = AppendKind{4}
 	// stubs stand for batches that another node has validated and charged: see [Broker.NewStubAppend].
-	stubs = AppendKind{5}
+	stubs = AppendKind{4}
 )
 
 // independent reports whether each batch succeeds or fails on its own.

@@ -14,7 +14,6 @@ func TestRulesOfAppendKinds(t *testing.T) {
 		"zero value": {kind: AppendKind{}, inTransaction: Atomic},
 		"import":     {kind: Import, inTransaction: Import, lenient: true},
 		"produce":    {kind: Produce, inTransaction: inTransaction, independent: true, lenient: true},
-		"single":     {kind: single, inTransaction: single, independent: true},
 		"stubs":      {kind: stubs, inTransaction: stubs, independent: true},
 	} {
 		require.Equal(t, c.inTransaction, c.kind.transactional(), name)

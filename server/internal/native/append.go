@@ -132,7 +132,8 @@ func (s *session) handleBatchAppend(m wire.BatchAppendRequest) error {
 	for i := range m.Batches {
 		size += len(m.Batches[i].Body) + broker.AppendOverhead
 	}
-	p, _ := s.deferResponse(size)
+	p, alone := s.deferResponse(size)
+	p.append.Last, p.append.Alone = s.dec.Buffered() == 0, alone
 	p.append.Batches = broker.BatchesOf(p.batches[:0], m)
 	s.caller.Append(&p.append)
 	return nil

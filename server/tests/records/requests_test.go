@@ -52,6 +52,30 @@ func TestBatchAppend(t *testing.T) {
 	require.Zero(t, servertest.NewPeer(t, addr).Batch(servertest.Encoded(batch.CodecNone, "a")).Copies)
 }
 
+// Small batches that arrive together share log entries, and still succeed or fail by themselves.
+func TestSmallBatchesShareEntries(t *testing.T) {
+	t.Parallel()
+	addr, _, log := servertest.Start(t, storage.Options{})
+	const count = 300
+	var requests []byte
+	for i := range count {
+		m := servertest.Encoded(batch.CodecNone, "v")
+		m.Conditional, m.EndOffset = true, uint64(i/2) // every second one expects an end that the one before has moved
+		var err error
+		requests, err = m.AppendTo(requests)
+		require.NoError(t, err)
+	}
+	p, before := servertest.NewPeer(t, addr), log.LastPosition().Index
+	_, err := p.Conn.Write(requests)
+	require.NoError(t, err)
+	for i := range uint64(count / 2) {
+		require.Equal(t, servertest.Receipt{AppendedBatch: wire.AppendedBatch{First: i, Count: 1}, Term: 2, Copies: 1},
+			p.Receipt())
+		p.Refused(wire.CodeOffsetMismatch)
+	}
+	require.Less(t, log.LastPosition().Index-before, uint64(count/2))
+}
+
 // A client sends records, batches and reads in one write, some of them invalid. The responses come in order, and each
 // read sees the appends before it.
 func TestOrder(t *testing.T) {
