@@ -406,7 +406,8 @@ func (f *Fetch) readBatches(p *Fetched) error {
 // countBatches adds the record counts and sizes of batches to the totals of p and of the response.
 func (f *Fetch) countBatches(p *Fetched, batches []storage.PartitionBatch) {
 	for i := range batches {
-		p.recordCount += uint64(batch.Count(batches[i].Body))
+		// The header of an unverified batch may be damaged.
+		p.recordCount += min(uint64(batch.Count(batches[i].Body)), p.End-batches[i].Offset)
 		f.addRecordBytes(p, batch.FrameSize+len(batches[i].Body))
 	}
 }

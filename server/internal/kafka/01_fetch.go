@@ -174,7 +174,8 @@ func (e *fetchEncoder) send(s *session, fetched []broker.Fetched) error {
 			b := &fetched[i].Batches[j]
 			// Verifying the batch now brings it into the processor's cache, from which it is then copied.
 			if err := broker.VerifyBatch(e.caller, &fetched[i], b); err != nil {
-				return err
+				// The connection must not keep references to the earlier batches, which are about to be released.
+				return &violation{cmp.Or(s.Flush(), err)}
 			}
 			if err := s.SendBatch(b.Offset, broker.BatchEpoch(b), b.Checksum, b.Body); err != nil {
 				return err
