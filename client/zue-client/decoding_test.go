@@ -199,6 +199,40 @@ func TestDecodedGroupSkipsNothingAfterFailedLookup(t *testing.T) {
 	require.Equal(t, ok("3\n"), at(t, healthy, "consume", "default --group g"))
 }
 
+// Records are decoded and filtered concurrently, but printed in their order, also around those that need more care.
+func TestManyDecodedRecordsKeepTheirOrder(t *testing.T) {
+	t.Parallel()
+	s := wiretest.Start(t, wiretest.Options{})
+	addSubject(t, s, "v", api.Avro, countSchema)
+	addSubject(t, s, "late", api.Avro, strings.Replace(countSchema, `"record"`, `"record","doc":"another id"`, 1))
+	var input strings.Builder
+	var odd []string
+	for i := range 6000 {
+		subject := "v"
+		switch {
+		case i%1000 == 700: // the filter fails on it
+			input.WriteString(`{"value":"text"}` + "\n")
+			continue
+		case i >= 3000 && i%3 == 0: // its schema is looked up in the middle of a block
+			subject = "late"
+		}
+		fmt.Fprintf(&input, `{"value_subject":%q,"value_decoded":{"count":%d}}`+"\n", subject, i)
+		if i%2 == 1 {
+			odd = append(odd, fmt.Sprintf(`{"count":%d}`+"\n", i))
+		}
+	}
+	require.Zero(t, lines(t, s, input.String(), "produce", "default", "--json").code)
+	const isOdd = "int(value.count) % 2 == 1"
+	require.Equal(t, ok(strings.Join(odd, "")), lines(t, s, "", "consume", "default", "--filter", isOdd))
+	require.Equal(t, ok(strings.Join(odd[:777], "")), lines(t, s, "", "consume", "default", "--filter", isOdd, "-n", "777"))
+	require.Contains(t, lines(t, s, "", "consume", "default", "--filter", "value.cont == 1").stderr, "failed on every record")
+
+	// A group commits what was printed, and not what was examined ahead.
+	first := lines(t, s, "", "consume", "default", "--group", "g", "-n", "1500").stdout
+	rest := lines(t, s, "", "consume", "default", "--group", "g").stdout
+	require.Equal(t, at(t, s, "consume", "default").stdout, first+rest)
+}
+
 // Lines are parsed concurrently, but they are stored in their order, and the first mistake is the one that is reported.
 func TestManyEncodedLinesKeepTheirOrder(t *testing.T) {
 	t.Parallel()

@@ -33,6 +33,7 @@ type consumeOptions struct {
 	key          []byte             // nil: any
 	search       *recordtext.Search // nil: any
 	filter       *filter.Filter     // nil: any
+	spareFilters []*filter.Filter   // copies of filter, for other goroutines
 	last, count  uint64             // math.MaxUint64: all
 	follow       bool
 	group        string
@@ -157,11 +158,11 @@ func (o *consumeOptions) parseFlags(cmd *cobra.Command, json bool) error {
 		o.search = recordtext.NewSearch(text)
 	}
 	if flags.Changed("filter") {
-		compiled, err := filter.Compile(flags.Lookup("filter").Value.String())
+		compiled, err := compileFilters(flags.Lookup("filter").Value.String())
 		if err != nil {
 			return program.Usagef("--filter: %w", err)
 		}
-		o.filter = compiled
+		o.filter, o.spareFilters = compiled[0], compiled[1:]
 	}
 	text := flags.Lookup("format").Value.String()
 	template, err := recordtext.ParseTemplate(text)
@@ -201,7 +202,6 @@ type consumer struct {
 	recordsRead atomic.Uint64 // number of records read, including those that were filtered out
 
 	decoder decoder
-	record  recordtext.Record // the current record of a scan
 
 	skipErr error // records that should have been printed were no longer there
 

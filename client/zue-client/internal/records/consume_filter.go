@@ -8,46 +8,65 @@ import (
 
 	"github.com/go-json-experiment/json/jsontext"
 
-	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/internal/filter"
 	"github.com/zue-log/zue/internal/recordtext"
 	"github.com/zue-log/zue/internal/schema"
 	"github.com/zue-log/zue/net/wire"
 )
 
-// load sets c.record to the current record of the iterator t, and reports whether it passes the filters --key,
-// --search, --filter, --since and --until. It decodes only what the filters and the output need.
-func (c *consumer) load(ctx context.Context, t *client.Tail) (wanted bool, err error) {
-	o, r := &c.options, &c.record
-	*r = recordtext.Record{Record: t.Record(), Topic: t.Partition().Topic(), Partition: t.Partition().Index()}
+// decodeFunc decodes the payload that follows a schema's id in a part of r, which is "key" or "value".
+type decodeFunc func(r *scanned, part string, id int32, payload []byte) (*recordtext.Decoded, error)
+
+// examine sets r.wanted if r passes the filters --key, --search, --filter, --since and --until. It decodes only what
+// the filters and the output need. f is o.filter, or a copy of it.
+func (o *consumeOptions) examine(r *scanned, decode decodeFunc, f *filter.Filter) (err error) {
 	switch {
 	case o.all && (r.Topic == "" || wire.ReservedTopic(r.Topic)): // a deleted topic has no name
-		return false, nil
+		return nil
 	case !o.since.IsZero() && time.UnixMilli(r.Timestamp).Before(o.since):
-		return false, nil
+		return nil
 	case !o.until.IsZero() && !time.UnixMilli(r.Timestamp).Before(o.until):
-		return false, nil
+		return nil
 	}
-	if o.printsKey || o.key != nil || o.search != nil || o.filter.UsesKey() {
-		if r.DecodedKey, err = c.decode(ctx, "key", r.Key); err != nil {
-			return false, err
+	decodePart := func(part string, data []byte) (*recordtext.Decoded, error) {
+		id, payload, ok := schema.Split(data)
+		if !ok || o.raw || wire.ReservedTopic(r.Topic) {
+			return nil, nil
+		}
+		return decode(r, part, id, payload)
+	}
+	if o.printsKey || o.key != nil || o.search != nil || f.UsesKey() {
+		if r.DecodedKey, err = decodePart("key", r.Key); err != nil {
+			return err
 		}
 	}
-	if o.key != nil && !hasKey(r, o.key) {
-		return false, nil
+	if o.key != nil && !hasKey(&r.Record, o.key) {
+		return nil
 	}
-	if o.printsValue || o.search != nil || o.filter.UsesValue() {
-		if r.DecodedValue, err = c.decode(ctx, "value", r.Value); err != nil {
-			return false, err
+	if o.printsValue || o.search != nil || f.UsesValue() {
+		if r.DecodedValue, err = decodePart("value", r.Value); err != nil {
+			return err
 		}
 	}
-	if o.search != nil && !o.search.Matches(r.Readable()) {
-		return false, nil
+	r.wanted = o.search == nil || o.search.Matches(r.Readable())
+	if r.filtered = r.wanted && f != nil; r.filtered {
+		r.wanted, err = f.Matches(&r.Record, nil)
 	}
-	if o.filter == nil {
-		return true, nil
+	return err
+}
+
+// examineInTurn examines r unless that was done already. It may look up schemas, and print warnings.
+func (c *consumer) examineInTurn(ctx context.Context, r *scanned) (err error) {
+	if !r.examined {
+		decode := func(r *scanned, part string, id int32, payload []byte) (*recordtext.Decoded, error) {
+			return c.decode(ctx, r, part, id, payload)
+		}
+		err = c.options.examine(r, decode, c.options.filter)
 	}
-	c.filtered++
-	return o.filter.Matches(r, nil)
+	if r.filtered {
+		c.filtered++
+	}
+	return err
 }
 
 // reportFilterFailures explains an empty output if --filter has failed on records, because a mistyped field name would
@@ -65,19 +84,17 @@ func (c *consumer) reportFilterFailures() error {
 	return nil
 }
 
-// decode decodes the key or value of c.record. It returns nil if data has no schema.
-func (c *consumer) decode(ctx context.Context, part string, data []byte) (*recordtext.Decoded, error) {
-	id, payload, ok := schema.Split(data)
-	if !ok || c.options.raw || wire.ReservedTopic(c.record.Topic) {
-		return nil, nil
-	}
-	of := topicPart{c.record.Topic, part}
+// decode is like a [decodeFunc]. It warns of the first key, and the first value, of a topic that it cannot decode.
+func (c *consumer) decode(
+	ctx context.Context, r *scanned, part string, id int32, payload []byte,
+) (*recordtext.Decoded, error) {
+	of := topicPart{r.Topic, part}
 	decoded, err := c.decoder.decode(ctx, of, id, payload)
 	if decoded != nil && decoded.Err != nil && !c.warnedOfBytes[of] {
 		c.warnedOfBytes[of] = true
 		c.app.Warn("cannot decode the %s at offset %d of %s/%d: %v; such %ss are treated as bytes, "+
 			"and --json shows the reason for each",
-			part, c.record.Offset, of.topic, c.record.Partition, decoded.Err, part)
+			part, r.Offset, of.topic, r.Partition, decoded.Err, part)
 	}
 	return decoded, err
 }

@@ -1,6 +1,7 @@
 package records
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -307,8 +308,26 @@ func (c *consumer) scanOnce(
 	stallTimer := time.AfterFunc(math.MaxInt64, func() { cancel(client.ErrStalled) })
 	defer stallTimer.Stop()
 	timerRunning := false
+	rangeIndexes := map[*client.Partition]int{}
+	for i, r := range src.ranges {
+		rangeIndexes[r.partition] = i
+	}
+	var block []scanned
+	var ended error // errEnough, or why a record could not be examined
+	blockSize := 1
+	visitBlock := func() error {
+		if len(block) > 0 && ended == nil {
+			ended = c.visitBlock(ctx, block, src, rangeIndexes, visit)
+			clear(block)
+			block, blockSize = block[:0], c.nextBlockSize(blockSize)
+		}
+		return ended
+	}
 	t := c.tail(src, follow, func() (err error) {
 		stallTimer.Stop()
+		if err := visitBlock(); err != nil {
+			return err
+		}
 		if c.options.all && c.skipErr != nil { // unlike removed records, tiered ones can be read in another way
 			return c.skipErr
 		}
@@ -323,38 +342,64 @@ func (c *consumer) scanOnce(
 		return err
 	})
 	defer t.Close()
-	rangeIndexes := map[*client.Partition]int{}
-	for i, r := range src.ranges {
-		rangeIndexes[r.partition] = i
-	}
-	for t.Next(ctx) {
+	for ended == nil && t.Next(ctx) {
 		if timerRunning {
 			stallTimer.Stop()
 			timerRunning = false
 		}
+		block = slices.Grow(block, 1)[:len(block)+1]
+		r, p := &block[len(block)-1], t.Partition()
+		r.Record.Record, r.Topic, r.Partition = t.Record(), p.Topic(), p.Index()
+		r.partition, r.global = p, t.GlobalOffset()
+		if len(block) == blockSize {
+			_ = visitBlock() // sets ended
+		}
+	}
+	switch err := cmp.Or(visitBlock(), t.Err()); {
+	case err == errEnough:
+		return nil
+	case err != nil:
+		return c.explainStall(ctx, err)
+	}
+	src.skipToEnd() // the last offsets may have no records
+	return nil
+}
+
+// errEnough ends a scan whose visitor wants no more records.
+var errEnough = errors.New("no more records are wanted")
+
+// visitBlock calls visit for each record that passes the filters, and advances the ranges of src. rangeIndexes has the
+// position of each partition in them.
+func (c *consumer) visitBlock(
+	ctx context.Context, block []scanned, src *source, rangeIndexes map[*client.Partition]int, visit visitor[bool],
+) error {
+	if len(block) > 1 {
+		c.examineAhead(ctx, block)
+	}
+	for i := range block {
+		r := &block[i]
+		if i > 0 && ctx.Err() != nil {
+			return ctx.Err()
+		}
 		// This comes before the range advances, so that a group does not commit a record whose lookup has failed.
-		wanted, err := c.load(ctx, t)
-		if err != nil {
-			return c.explainStall(ctx, err)
+		if err := c.examineInTurn(ctx, r); err != nil {
+			return err
 		}
 		c.recordsRead.Add(1)
-		offset := c.record.Offset
-		rangeIndex, known := rangeIndexes[t.Partition()]
+		offset := r.Offset
+		rangeIndex, known := rangeIndexes[r.partition]
 		if c.options.all {
 			// With --all, there is a single range, whose offsets count the records of all partitions.
-			offset, known = t.GlobalOffset(), true
+			offset, known = r.global, true
 		}
 		if known { // otherwise the partition is new
 			src.ranges[rangeIndex].from = offset + 1
 		}
-		if wanted && !visit(&c.record, rangeIndex, offset) {
-			return nil
+		if r.wanted && !visit(&r.Record, rangeIndex, offset) {
+			return errEnough
 		}
+		r.DecodedKey, r.DecodedValue = nil, nil // they can be large
 	}
-	if err := t.Err(); err != nil {
-		return c.explainStall(ctx, err)
-	}
-	src.skipToEnd() // the last offsets may have no records
 	return nil
 }
 
