@@ -9,7 +9,7 @@ import (
 )
 
 // Machines without CA certificates get Mozilla's, as with package fallback. Parsing them takes a fifth of the time of a
-// short command, so it is skipped if Go will find a file of certificates in a usual place, and ignore them anyway.
+// short command. So it is skipped if the machine has its own file of certificates, which Go would use instead.
 func init() {
 	for _, path := range []string{"/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt"} {
 		if info, err := os.Stat(cmp.Or(os.Getenv("SSL_CERT_FILE"), path)); err == nil && info.Size() > 0 {

@@ -92,22 +92,20 @@ func (s *Search) occursUnescaped(window, b []byte) bool {
 // parseEscape returns the character and the length of the escape with which b begins. A backslash that does not begin
 // a valid escape stands for itself.
 func parseEscape(b []byte) (r rune, size int) {
-	if len(b) > 1 && shortEscapes[b[1]] != 0 {
-		return rune(shortEscapes[b[1]]), 2
+	if first, ok := parseCodeUnit(b); ok {
+		second, _ := parseCodeUnit(b[codeUnitBytes:]) // 0 is not part of a surrogate pair
+		if pair := utf16.DecodeRune(first, second); pair != utf8.RuneError {
+			return pair, 2 * codeUnitBytes
+		}
+		return first, codeUnitBytes
 	}
-	first, ok := parseCodeUnit(b)
-	if !ok {
-		return '\\', 1
+	if len(b) > 1 {
+		if i := strings.IndexByte(`"\/bfnrt`, b[1]); i >= 0 {
+			return rune("\"\\/\b\f\n\r\t"[i]), 2
+		}
 	}
-	second, _ := parseCodeUnit(b[codeUnitBytes:]) // 0 is not part of a surrogate pair
-	if pair := utf16.DecodeRune(first, second); pair != utf8.RuneError {
-		return pair, 2 * codeUnitBytes
-	}
-	return first, codeUnitBytes
+	return '\\', 1
 }
-
-// shortEscapes has the character for the letter after a backslash.
-var shortEscapes = [256]byte{'"': '"', '\\': '\\', '/': '/', 'b': '\b', 'f': '\f', 'n': '\n', 'r': '\r', 't': '\t'}
 
 const codeUnitBytes = len(`\u00fc`)
 

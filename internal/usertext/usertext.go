@@ -41,7 +41,7 @@ func NewReader(r io.Reader) io.Reader {
 	return reader{input, transform.NewReader(input, newDecoder())}
 }
 
-// reader makes large reads of the library's reader, which reads and returns only 4 KiB at a time.
+// reader fills large buffers from a transform.Reader, which returns only 4 KiB at a time.
 type reader struct {
 	input *bufio.Reader
 	text  *transform.Reader

@@ -20,7 +20,7 @@ func (f *Fetch) trimCompactedTail(p *Fetched) {
 		return // it has lost no record
 	}
 	if !storage.Intact(tail) {
-		return // it must not get a new checksum
+		return // trimming would give the damaged batch a valid checksum
 	}
 	last, known := f.lastRecord(tail)
 	if !known {

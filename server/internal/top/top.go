@@ -12,7 +12,7 @@ type List[T any] struct {
 	cut     bool // elements were dropped, and kept[n-1] comes before all of them
 }
 
-// New returns an empty list. compare must not report distinct elements as equal, or it is open which ones are kept.
+// New returns an empty list. If compare reports distinct elements as equal, any of them may be kept.
 func New[T any](n int, compare func(a, b T) int) *List[T] { return &List[T]{n: n, compare: compare} }
 
 // Wants reports whether an element can still be among the first n. A caller can thus skip the work of completing one

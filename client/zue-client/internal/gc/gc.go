@@ -1,5 +1,6 @@
 // Package gc makes garbage collections rare in zue-client, unless $GOGC is set. By default, Go collects a small heap
-// after each 4 MiB of allocations. A short command would do that twice, and produce hundreds of times a second.
+// after each 4 MiB of allocations. A short command would collect twice, and the produce command hundreds of times a
+// second.
 //
 // It is a package of its own, with few imports, so that it is initialized before the libraries that allocate the most.
 package gc

@@ -20,6 +20,8 @@ const (
 	maxBlockRecords = 2048
 	// maxExaminers limits the goroutines that examine a block. Each needs a filter of its own.
 	maxExaminers = 8
+	// maxDecodedAhead limits the bytes of JSON that one such goroutine decodes, because a short record can expand a lot.
+	maxDecodedAhead = 1 << 20
 )
 
 // scanned is a record that a scan has read.
@@ -33,7 +35,8 @@ type scanned struct {
 	wanted   bool
 }
 
-// compileFilters returns a filter for each goroutine that examines records. The first also counts all failures.
+// compileFilters returns the filter of [consumer.examineInTurn], which counts all failures, followed by a copy for each
+// goroutine of [consumer.examineAhead].
 func compileFilters(text string) ([]*filter.Filter, error) {
 	filters := make([]*filter.Filter, 1+examiners())
 	for i := range filters {
@@ -63,7 +66,7 @@ func (c *consumer) examineAhead(ctx context.Context, block []scanned) {
 	spare := c.options.spareFilters
 	count := examiners()
 	if c.options.filter != nil {
-		count = len(spare)
+		count = len(spare) // GOMAXPROCS may have changed since the filters were compiled
 	}
 	for records := range slices.Chunk(block, (len(block)+count-1)/count) {
 		var f *filter.Filter
@@ -84,9 +87,6 @@ func (c *consumer) examineAhead(ctx context.Context, block []scanned) {
 	}
 	tasks.Wait()
 }
-
-// maxDecodedAhead ends a goroutine of examineAhead once its JSON has this size, because a short record can have a lot.
-const maxDecodedAhead = 1 << 20
 
 // decodeCached is a [decodeFunc] that changes nothing, and so fails for a schema that is not cached.
 func (d *decoder) decodeCached(_ *scanned, _ string, id int32, payload []byte) (*recordtext.Decoded, error) {
