@@ -28,6 +28,8 @@ var smokeArtifacts = []string{
 	"org.apache.kafka:kafka-clients:" + apache.New + ":test-fixtures",
 }
 
+var smokeDriver = &javaProgram{name: "smoke", classes: []string{"SmokeDriver"}, artifacts: smokeArtifacts}
+
 // killLeadersDuring kills the leader when a program has done one, two and three fifths of its total work, and
 // waits for the rest. The test fails unless some of the work is left when each leader is dead.
 func (c *cluster) killLeadersDuring(total int, done func() int) {
@@ -79,11 +81,12 @@ func awaitSuccess(t *testing.T, p *harness.Process) string {
 	return p.Log.String()
 }
 
-// requireLine fails unless a line of the output matches the pattern. It leaves the output to startJava, which shows
-// only its end.
+// requireLine fails unless a line of the output matches the pattern. It shows only the last lines, where the programs
+// print their verdicts, and startJava shows more.
 func requireLine(t *testing.T, output, pattern string) {
 	t.Helper()
-	require.True(t, regexp.MustCompile("(?m)"+pattern).MatchString(output), "the program has not printed %s", pattern)
+	require.True(t, regexp.MustCompile("(?m)"+pattern).MatchString(output),
+		"the program has not printed %s; its output ends with:\n%s", pattern, output[max(0, len(output)-1000):])
 }
 
 // TestPublishedSmokeTest runs StreamsSmokeTest with two instances and exactly_once_v2. Its driver produces numbers, and
@@ -96,12 +99,14 @@ func TestPublishedSmokeTest(t *testing.T) {
 		"data fk echo min min-raw min-suppressed max sum sws-raw sws-suppressed dif cnt avg tagg") {
 		c.createTopic(topic, 3)
 	}
-	start := func(command string) *harness.Process {
+	smokeDriver.build(t)
+	servers := strings.Join(c.servers, ",")
+	start := func() *harness.Process {
 		settings := fmt.Sprintf("bootstrap.servers=%s\nprocessing.guarantee=exactly_once_v2\nstate.dir=%s\n",
-			strings.Join(c.servers, ","), t.TempDir())
-		return startJava(t, classpath, smokePackage+"StreamsSmokeTest", writeFile(t, settings), command)
+			servers, t.TempDir())
+		return startJava(t, classpath, smokePackage+"StreamsSmokeTest", writeFile(t, settings), "process")
 	}
-	instances := []*harness.Process{start("process"), start("process")}
+	instances := []*harness.Process{start(), start()}
 	for _, instance := range instances {
 		awaitPrinted(t, instance, "REBALANCING -> RUNNING")
 	}
@@ -111,7 +116,7 @@ func TestPublishedSmokeTest(t *testing.T) {
 	if untilMidnight := time.Until(time.Now().Truncate(day).Add(day)); untilMidnight < timeout {
 		<-time.After(untilMidnight)
 	}
-	driver := start("run")
+	driver := startJava(t, smokeDriver.classpath(), "SmokeDriver", servers)
 	awaitPrinted(t, driver, "records produced")
 	c.killLeadersDuring(20_000, lastNumber(driver, `(\d+) records produced`))
 
