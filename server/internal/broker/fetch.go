@@ -61,8 +61,9 @@ type FetchOptions struct {
 	// Redirector, if not nil, lets the fetch send the consumer to other nodes: see [Fetched.Replica]. It requires
 	// AllPartitions.
 	Redirector *Redirector
-	// VerifyLater lets the response have batches whose checksums are not verified yet. The protocol must pass each
-	// batch to [VerifyBatch] just before it sends the batch.
+	// VerifyLater lets the response have batches whose checksums are not verified yet. The protocol must check each
+	// batch with [storage.Intact] just before it sends it, and end the partition before a damaged one. The first batch
+	// of a partition is always intact.
 	VerifyLater bool
 
 	// chargedByRecord leaves the byte rate to a [Reader], which may use only a few of the fetched records.

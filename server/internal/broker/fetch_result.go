@@ -391,6 +391,11 @@ func (f *Fetch) readBatches(p *Fetched) error {
 		p.Next = next // the records were removed, or are hidden
 		return nil
 	}
+	if oldCount == 0 && !storage.Intact(&batches[0]) { // the log has verified only the hidden batches before it
+		lease.Release()
+		f.options.VerifyLater = false
+		return f.readBatches(p)
+	}
 	// A lease keeps a local segment mapped. Without one, the batches come from tiered storage and are on the heap.
 	if lease == (storage.Lease{}) {
 		f.countTieredBytes(batches[oldCount:])
@@ -423,8 +428,7 @@ func (f *Fetch) remainingLimit(p *Fetched) storage.Limit {
 		// The partition is not in the response yet, and in this mode its header counts towards the limit too.
 		remaining = storage.Limit{Bytes: remaining.Bytes - headerSize(p), Strict: true}
 	}
-	// Once the node has found damage, it verifies batches at once, so that clients get an error or a repaired batch.
-	remaining.VerifyLater = f.options.VerifyLater && f.caller.broker.DamageCount.Load() == 0
+	remaining.VerifyLater = f.options.VerifyLater
 	return remaining
 }
 

@@ -1,7 +1,6 @@
 package broker
 
 import (
-	"fmt"
 	"strings"
 	"time"
 
@@ -24,23 +23,6 @@ func (b *Broker) RequestRepair(e *storage.CorruptionError) (needsCopy bool) {
 	}
 	b.Node.Damaged(e)
 	return needsCopy
-}
-
-// VerifyBatch returns an error if a batch in the response to a fetch with [FetchOptions.VerifyLater] is damaged, and
-// asks for its repair. The response cannot be completed then, so the protocol must close the connection. When the
-// client fetches again, the node verifies all batches before it responds.
-func VerifyBatch(c *Caller, p *Fetched, b *storage.PartitionBatch) error {
-	if storage.Intact(b) {
-		return nil
-	}
-	// A read that begins with the batch says where the damage is.
-	_, lease, err := c.broker.Log.ReadPartition(nil, p.Ref.number, b.Offset, b.Offset+1, storage.Limit{})
-	lease.Release()
-	if damage := storage.DamageIn(err); damage != nil {
-		c.broker.RequestRepair(damage)
-	}
-	return fmt.Errorf("the batch at offset %d of partition %d of %q is damaged",
-		b.Offset, p.Ref.Index(), c.broker.TopicName(&p.Ref))
 }
 
 // ShouldRetryAfterRepair reports whether a read that failed with err should be repeated. If err indicates corrupt data,

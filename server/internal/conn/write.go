@@ -146,6 +146,15 @@ func (c *Conn) SendBatch(offset uint64, epoch int32, checksum uint32, body []byt
 	return nil
 }
 
+// SendZeros is like [Conn.Send] with n zero bytes.
+func (c *Conn) SendZeros(n int64) (err error) {
+	zeros := make([]byte, min(n, limit.FlushBytes))
+	for ; n > 0 && err == nil; n -= limit.FlushBytes {
+		err = c.Send(zeros[:min(n, limit.FlushBytes)])
+	}
+	return err
+}
+
 // SendFile sends n bytes of a file after Out, from its current position. The kernel copies them from its cache to the
 // connection. If the disk cannot read them, the client gets zeros, and unreadable is true.
 func (c *Conn) SendFile(f *os.File, n int64) (unreadable bool, err error) {
@@ -160,10 +169,7 @@ func (c *Conn) SendFile(f *os.File, n int64) (unreadable bool, err error) {
 	}
 	if err == io.EOF || errors.Is(err, syscall.EIO) {
 		// The client expects n more bytes, so send zeros in place of the unreadable ones.
-		unreadable, err = true, nil
-		for ; n > 0 && err == nil; n -= limit.FlushBytes {
-			err = c.Send(make([]byte, min(n, limit.FlushBytes)))
-		}
+		unreadable, err = true, c.SendZeros(n)
 	}
 	if err == nil {
 		err = c.stream.SetWriteDeadline(time.Time{})

@@ -15,6 +15,8 @@ import (
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/errcode"
+	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/batch"
 )
 
 // Fetch returns batches of several partitions, waiting for them if necessary. Required permission: read on each topic.
@@ -170,20 +172,47 @@ func (e *fetchEncoder) send(s *session, fetched []broker.Fetched) error {
 	for i, position := range batchPositions {
 		s.Out = append(s.Out, e.buf[from:position]...)
 		from = position
-		for j := range fetched[i].Batches {
-			b := &fetched[i].Batches[j]
-			// Verifying the batch now brings it into the processor's cache, from which it is then copied.
-			if err := broker.VerifyBatch(e.caller, &fetched[i], b); err != nil {
-				// The connection must not keep references to the earlier batches, which are about to be released.
-				return &violation{cmp.Or(s.Flush(), err)}
-			}
-			if err := s.SendBatch(b.Offset, broker.BatchEpoch(b), b.Checksum, b.Body); err != nil {
-				return err
-			}
+		if err := s.sendBatches(&fetched[i]); err != nil {
+			return err
 		}
 	}
 	s.Out = append(s.Out, e.buf[from:]...)
 	return s.Flush()
+}
+
+// sendBatches sends a partition's batches, up to the first damaged one. The client's next Fetch then begins with that
+// batch, and gets either its repaired bytes or an error.
+func (s *session) sendBatches(p *broker.Fetched) error {
+	unsent := p.Bytes
+	for i := range p.Batches {
+		b := &p.Batches[i]
+		// Verifying the batch now brings it into the processor's cache, from which it is then copied.
+		if !storage.Intact(b) {
+			return s.sendPartialBatch(b, unsent)
+		}
+		if err := s.SendBatch(b.Offset, broker.BatchEpoch(b), b.Checksum, b.Body); err != nil {
+			return err
+		}
+		unsent -= batch.FrameSize + len(b.Body)
+	}
+	return nil
+}
+
+// sendPartialBatch fills the n bytes that a response has announced for the damaged batch b and those after it. It sends
+// the beginning of a longer batch, which clients discard, because Kafka also cuts batches off at its size limits. Some
+// clients do decode the records of such a batch, so its first record is cut off too.
+func (s *session) sendPartialBatch(b *storage.PartitionBatch, n int) error {
+	record := kbin.AppendVarint(nil, int32(2*n)) // the length of the record
+	record = append(record, 0, 0, 0, 0)          // its attributes, two deltas, and an empty key
+	record = kbin.AppendVarint(record, int32(n)) // the length of its value
+	partial := kmsg.RecordBatch{
+		FirstOffset: int64(b.Offset), Length: int32(batch.HeaderSize + 3*n), PartitionLeaderEpoch: broker.BatchEpoch(b),
+		Magic: 2, ProducerID: -1, ProducerEpoch: -1, FirstSequence: -1, NumRecords: 1, Records: record,
+	}
+	head := partial.AppendTo(nil)
+	head = head[:min(len(head), n)]
+	s.Out = append(s.Out, head...)
+	return s.SendZeros(int64(n - len(head)))
 }
 
 // prefetch reads the batches that the client's next Fetch is expected to ask for, and then waits for the next request.

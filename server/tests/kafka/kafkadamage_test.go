@@ -2,10 +2,8 @@ package kafka_test
 
 import (
 	"context"
-	"io"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -13,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/zue-log/zue/server/internal/servertest"
+	"github.com/zue-log/zue/storage/batch"
 )
 
 // valuesAroundDamage are appended as batches of their own. servertest.Damage changes the second.
@@ -32,27 +31,44 @@ func TestKafkaFetchNeverSendsADamagedBatch(t *testing.T) {
 	for _, value := range valuesAroundDamage {
 		n.Dial().Append(value)
 	}
+	c := servertest.Dial(t, n.Address) // it stays open
 	fetch := func(offset int64) kmsg.FetchResponseTopicPartition {
-		c := servertest.Dial(t, n.Address)
 		return servertest.AskKafka[*kmsg.FetchResponse](t, c, fetchDefaultFrom(offset)).Topics[0].Partitions[0]
 	}
 	require.Contains(t, string(fetch(0).RecordBatches), "after")
 	servertest.Damage(t, n.Dir)
 
-	c := servertest.Dial(t, n.Address)
-	require.NoError(t, c.SetDeadline(time.Now().Add(servertest.Patience)))
-	servertest.SendKafka(t, c, fetchDefaultFrom(0))
-	received, err := io.ReadAll(c)
-	require.NoError(t, err, "the server closes the connection")
+	// The client gets the batches before the damage, and then an error.
+	received := fetch(0).RecordBatches
 	require.NotContains(t, string(received), "aaaa")
-	require.Equal(t, 1, n.Status().Cluster.Damaged)
-
-	// From now on, the client gets the batches before the damage, and then an error.
-	again := string(fetch(0).RecordBatches)
-	require.Contains(t, again, "before")
-	require.NotContains(t, again, "aaaa")
-	require.NotContains(t, again, "after")
+	require.NotContains(t, string(received), "after")
+	first, rest, err := batch.ParseFrame(received)
+	require.NoError(t, err)
+	require.Contains(t, string(first.Body), "before")
+	_, _, err = batch.ParseFrame(rest)
+	require.Error(t, err, "the rest is a partial batch")
 	require.Equal(t, kerr.NotLeaderForPartition.Code, fetch(1).ErrorCode)
+	require.Equal(t, 1, n.Status().Cluster.Damaged)
+}
+
+// Java's consumer fails if a partition of a response has nothing but a partial batch.
+func TestKafkaFetchOfADamagedBatchAfterAHiddenOne(t *testing.T) {
+	t.Parallel()
+	n := servertest.StartCluster(t, 1).Leader()
+	producer := servertest.KafkaClient(t, n.Address, kgo.TransactionalID("x"), kgo.DefaultProduceTopic("default"))
+	require.NoError(t, producer.BeginTransaction())
+	require.NoError(t, producer.ProduceSync(t.Context(), kgo.StringRecord("aborted")).FirstErr())
+	require.NoError(t, producer.EndTransaction(t.Context(), kgo.TryAbort))
+	n.Dial().Append(valuesAroundDamage[1])
+	servertest.Damage(t, n.Dir)
+
+	request := fetchDefaultFrom(0)
+	request.IsolationLevel = 1
+	response := servertest.AskKafka[*kmsg.FetchResponse](t, servertest.Dial(t, n.Address), request)
+	marker, rest, err := batch.ParseFrame(response.Topics[0].Partitions[0].RecordBatches)
+	require.NoError(t, err)
+	require.True(t, batch.Control(marker.Body))
+	require.Empty(t, rest)
 }
 
 func TestKafkaConsumerGetsTheRepairedBatch(t *testing.T) {
