@@ -22,10 +22,14 @@ var titles = map[string]string{
 	"end-to-end":  "Latency from producer to consumer",
 	"consume":     "Consume from memory",
 
-	"raw-produce-1KiB":  "Broker alone: write small batches",
-	"raw-produce-16KiB": "Broker alone: write batches of 16 KiB",
-	"raw-fetch-1KiB":    "Broker alone: read small batches",
-	"raw-fetch-16KiB":   "Broker alone: read batches of 16 KiB",
+	"raw-produce-1KiB":   "Broker alone: write batches of 1 KiB",
+	"raw-produce-16KiB":  "Broker alone: write batches of 16 KiB",
+	"raw-produce-512KiB": "Broker alone: write batches of 512 KiB",
+	"raw-produce-lz4":    "Broker alone: write batches with lz4",
+	"raw-produce-zstd":   "Broker alone: write batches with zstd",
+	"raw-fetch-1KiB":     "Broker alone: read batches of 1 KiB",
+	"raw-fetch-16KiB":    "Broker alone: read batches of 16 KiB",
+	"raw-fetch-512KiB":   "Broker alone: read batches of 512 KiB",
 }
 
 // bar is one bar of the benchmark chart. It compares Zue's and Kafka's median results for one workload, such as their

@@ -273,8 +273,11 @@ func (c *comparison) warmUp(ctx context.Context, cl *cluster, jobs []*job) error
 			continue
 		}
 		j := c.jobFor(cl, *warmUp)
-		if j.Kind != "stream" { // a longer stream would fill the disk
-			j.Duration *= time.Duration(5 * len(cl.nodes))
+		j.Duration *= time.Duration(len(cl.nodes))
+		if warmUp == warmRequests {
+			j.Duration *= 15 // with less than a minute for each node, Kafka needs up to twice the processor time
+		} else if j.Kind != "stream" { // a longer stream would fill the disk
+			j.Duration *= 5
 		}
 		c.progress.Printf("%s: warming up with %s for %v", cl.system.name, j.Kind, j.Duration)
 		if _, err := j.run(ctx); err != nil {
