@@ -267,7 +267,7 @@ func (c *Coordinator) recordLags() {
 		c.recentLags.add(lagsAt{now, lags})
 		blocked := int64(0)
 		for _, b := range backlogs {
-			if older(b.uncommitted, c.measureBacklog(b.backlog, lagTimeBytes/maxSampled).blocker).age >= blockedAfter {
+			if older(b.uncommitted, c.measureBacklog(b.backlog, lagTimeBytes/maxSampled, c.now()).blocker).age >= blockedAfter {
 				blocked++
 			}
 		}

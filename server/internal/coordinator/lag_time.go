@@ -33,7 +33,13 @@ type unreadSpan struct {
 
 // backlogOf returns the unread ranges of at most n partitions. It sorts offsets by their lag, in descending order.
 func backlogOf(offsets []groupOffset, n int) (b backlog) {
-	slices.SortFunc(offsets, func(a, b groupOffset) int { return cmp.Compare(b.Lag, a.Lag) })
+	slices.SortFunc(offsets, func(a, b groupOffset) int {
+		if a.Lag != b.Lag {
+			return cmp.Compare(b.Lag, a.Lag)
+		}
+		// Each request must examine the same partitions, or the group's place in a sorted list would vary.
+		return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))
+	})
 	lagging := sort.Search(len(offsets), func(i int) bool { return offsets[i].Lag == 0 })
 	b = backlog{spans: make([]unreadSpan, min(lagging, n)), partial: lagging > n}
 	for i := range b.spans {
@@ -54,11 +60,10 @@ type backlogAges struct {
 // measureBacklog returns the ages of a group's oldest unread records. It stops after it has read about maxBytes, and
 // checks no permissions: as with ListOffsets, whoever may describe a topic may see its timestamps. The caller must not
 // hold the state machine's lock.
-func (c *Coordinator) measureBacklog(b backlog, maxBytes int) (ages backlogAges) {
+func (c *Coordinator) measureBacklog(b backlog, maxBytes int, now time.Time) (ages backlogAges) {
 	r := ageReader{caller: c.broker.System(), bytesLeft: maxBytes}
 	defer r.caller.Meter.Close()
 	oldest := api.LagTime{AtLeast: b.partial}
-	now := c.now()
 	for _, s := range b.spans {
 		lag := r.lagTime(s.Span, now)
 		if reachedTransaction := lag != nil && lag.Seconds == 0 && s.blocker.age > 0; reachedTransaction {

@@ -116,11 +116,11 @@ func (c *Coordinator) judgeGroups(all []*foundGroup) {
 		}
 		return strings.Compare(a.Name, b.Name)
 	})
-	now := c.now()
+	now := c.now() // the same for all, so that groups with the same oldest record keep their order from page to page
 	lagging := sort.Search(len(byLag), func(i int) bool { return byLag[i].Lag == 0 })
 	bytesLeft := ageBytes // a single batch can exceed a group's share of lagTimeBytes, so limit the total too
 	for _, g := range byLag {
-		ages := c.measureBacklog(g.backlog, min(lagTimeBytes/max(lagging, 1), bytesLeft))
+		ages := c.measureBacklog(g.backlog, min(lagTimeBytes/max(lagging, 1), bytesLeft), now)
 		bytesLeft -= ages.bytesRead
 		g.LagTime = ages.oldest
 		var trend *lagTrend
@@ -310,7 +310,7 @@ func (c *Coordinator) describeGroup(caller *broker.Caller, s api.GroupSelection)
 // addLagTimes sorts offsets by their lag, in descending order, and sets their LagTime as far as it can be measured. It
 // returns the measurement of all offsets together.
 func (c *Coordinator) addLagTimes(offsets []groupOffset) backlogAges {
-	measured := c.measureBacklog(backlogOf(offsets, lagTimeBytes/minAgeBytes), lagTimeBytes)
+	measured := c.measureBacklog(backlogOf(offsets, lagTimeBytes/minAgeBytes), lagTimeBytes, c.now())
 	for i := range offsets {
 		if i < len(measured.each) {
 			offsets[i].LagTime = measured.each[i]

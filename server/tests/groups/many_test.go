@@ -87,6 +87,24 @@ func TestPagesCostTheirRows(t *testing.T) {
 	}
 }
 
+// If groups with the same oldest record had different ages, their order would change from one page to the next.
+func TestPagesByLagTimeHaveEachGroupOnce(t *testing.T) {
+	t.Parallel()
+	const count, limit = 1000, 250
+	m := startManyGroups(t)
+	m.grow(count)
+	for _, order := range []string{"lag_time", "status"} {
+		seen := map[string]bool{}
+		for skip := 0; skip < count; skip += limit {
+			path := fmt.Sprintf("/v1/groups?sort=%s&skip=%d&limit=%d", order, skip, limit)
+			for _, g := range servertest.GetJSON[api.GroupList](m.API, path).Groups {
+				seen[g.Name] = true
+			}
+		}
+		require.Equal(t, count, len(seen), order)
+	}
+}
+
 func BenchmarkManyGroups(b *testing.B) {
 	m := startManyGroups(b)
 	m.grow(30_000)
