@@ -25,6 +25,16 @@ func (b *Broker) RequestRepair(e *storage.CorruptionError) (needsCopy bool) {
 	return needsCopy
 }
 
+// RequestRepairOf asks for the repair of a damaged batch in the response to a fetch with [FetchOptions.VerifyLater].
+func RequestRepairOf(c *Caller, p *Fetched, b *storage.PartitionBatch) {
+	// A read that begins with the batch says where the damage is.
+	_, lease, err := c.broker.Log.ReadPartition(nil, p.Ref.number, b.Offset, b.Offset+1, storage.Limit{})
+	lease.Release()
+	if damage := storage.DamageIn(err); damage != nil {
+		c.broker.RequestRepair(damage)
+	}
+}
+
 // ShouldRetryAfterRepair reports whether a read that failed with err should be repeated. If err indicates corrupt data,
 // it asks the node to repair the data, waits up to repairTimeout, and returns true. A request waits only once, so for
 // further corruption it requests the repair and returns false.

@@ -188,6 +188,8 @@ func (s *session) sendBatches(p *broker.Fetched) error {
 		b := &p.Batches[i]
 		// Verifying the batch now brings it into the processor's cache, from which it is then copied.
 		if !storage.Intact(b) {
+			// Do not wait for that Fetch, because some clients pass a compacted batch by one offset at a time.
+			broker.RequestRepairOf(&s.caller, p, b)
 			return s.sendPartialBatch(b, unsent)
 		}
 		if err := s.SendBatch(b.Offset, broker.BatchEpoch(b), b.Checksum, b.Body); err != nil {

@@ -47,8 +47,8 @@ func TestKafkaFetchNeverSendsADamagedBatch(t *testing.T) {
 	require.Contains(t, string(first.Body), "before")
 	_, _, err = batch.ParseFrame(rest)
 	require.Error(t, err, "the rest is a partial batch")
-	require.Equal(t, kerr.NotLeaderForPartition.Code, fetch(1).ErrorCode)
 	require.Equal(t, 1, n.Status().Cluster.Damaged)
+	require.Equal(t, kerr.NotLeaderForPartition.Code, fetch(1).ErrorCode)
 }
 
 // Java's consumer fails if a partition of a response has nothing but a partial batch.
