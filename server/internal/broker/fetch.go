@@ -62,7 +62,7 @@ type FetchOptions struct {
 	// AllPartitions.
 	Redirector *Redirector
 	// VerifyLater lets the response have batches whose checksums are not verified yet. The protocol must check each
-	// batch with [storage.Intact] just before it sends it, and end the partition before a damaged one. The first batch
+	// batch with [VerifyBatch] just before it sends it, and end the partition before a damaged one. The first batch
 	// of a partition is always intact.
 	VerifyLater bool
 

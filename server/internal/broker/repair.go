@@ -25,14 +25,19 @@ func (b *Broker) RequestRepair(e *storage.CorruptionError) (needsCopy bool) {
 	return needsCopy
 }
 
-// RequestRepairOf asks for the repair of a damaged batch in the response to a fetch with [FetchOptions.VerifyLater].
-func RequestRepairOf(c *Caller, p *Fetched, b *storage.PartitionBatch) {
+// VerifyBatch reports whether a batch in the response to a fetch with [FetchOptions.VerifyLater] is intact. If not, it
+// asks for the repair at once, because some clients need thousands of fetches to pass a compacted batch before it.
+func VerifyBatch(c *Caller, p *Fetched, b *storage.PartitionBatch) (intact bool) {
+	if storage.Intact(b) {
+		return true
+	}
 	// A read that begins with the batch says where the damage is.
 	_, lease, err := c.broker.Log.ReadPartition(nil, p.Ref.number, b.Offset, b.Offset+1, storage.Limit{})
 	lease.Release()
 	if damage := storage.DamageIn(err); damage != nil {
 		c.broker.RequestRepair(damage)
 	}
+	return false
 }
 
 // ShouldRetryAfterRepair reports whether a read that failed with err should be repeated. If err indicates corrupt data,

@@ -147,7 +147,7 @@ func (c *Conn) SendBatch(offset uint64, epoch int32, checksum uint32, body []byt
 }
 
 // SendZeros is like [Conn.Send] with n zero bytes.
-func (c *Conn) SendZeros(n int64) (err error) {
+func SendZeros(c *Conn, n int64) (err error) {
 	zeros := make([]byte, min(n, limit.FlushBytes))
 	for ; n > 0 && err == nil; n -= limit.FlushBytes {
 		err = c.Send(zeros[:min(n, limit.FlushBytes)])
@@ -169,7 +169,7 @@ func (c *Conn) SendFile(f *os.File, n int64) (unreadable bool, err error) {
 	}
 	if err == io.EOF || errors.Is(err, syscall.EIO) {
 		// The client expects n more bytes, so send zeros in place of the unreadable ones.
-		unreadable, err = true, c.SendZeros(n)
+		unreadable, err = true, SendZeros(c, n)
 	}
 	if err == nil {
 		err = c.stream.SetWriteDeadline(time.Time{})

@@ -14,8 +14,8 @@ import (
 
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/server/internal/broker"
+	"github.com/zue-log/zue/server/internal/conn"
 	"github.com/zue-log/zue/server/internal/errcode"
-	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 )
 
@@ -172,7 +172,7 @@ func (e *fetchEncoder) send(s *session, fetched []broker.Fetched) error {
 	for i, position := range batchPositions {
 		s.Out = append(s.Out, e.buf[from:position]...)
 		from = position
-		if err := s.sendBatches(&fetched[i]); err != nil {
+		if err := sendBatches(s, &fetched[i]); err != nil {
 			return err
 		}
 	}
@@ -182,15 +182,13 @@ func (e *fetchEncoder) send(s *session, fetched []broker.Fetched) error {
 
 // sendBatches sends a partition's batches, up to the first damaged one. The client's next Fetch then begins with that
 // batch, and gets either its repaired bytes or an error.
-func (s *session) sendBatches(p *broker.Fetched) error {
+func sendBatches(s *session, p *broker.Fetched) error {
 	unsent := p.Bytes
 	for i := range p.Batches {
 		b := &p.Batches[i]
 		// Verifying the batch now brings it into the processor's cache, from which it is then copied.
-		if !storage.Intact(b) {
-			// Do not wait for that Fetch, because some clients pass a compacted batch by one offset at a time.
-			broker.RequestRepairOf(&s.caller, p, b)
-			return s.sendPartialBatch(b, unsent)
+		if !broker.VerifyBatch(&s.caller, p, b) {
+			return sendPartialBatch(s, b, unsent)
 		}
 		if err := s.SendBatch(b.Offset, broker.BatchEpoch(b), b.Checksum, b.Body); err != nil {
 			return err
@@ -203,7 +201,7 @@ func (s *session) sendBatches(p *broker.Fetched) error {
 // sendPartialBatch fills the n bytes that a response has announced for the damaged batch b and those after it. It sends
 // the beginning of a longer batch, which clients discard, because Kafka also cuts batches off at its size limits. Some
 // clients do decode the records of such a batch, so its first record is cut off too.
-func (s *session) sendPartialBatch(b *storage.PartitionBatch, n int) error {
+func sendPartialBatch(s *session, b *batch.Framed, n int) error {
 	record := kbin.AppendVarint(nil, int32(2*n)) // the length of the record
 	record = append(record, 0, 0, 0, 0)          // its attributes, two deltas, and an empty key
 	record = kbin.AppendVarint(record, int32(n)) // the length of its value
@@ -214,7 +212,7 @@ func (s *session) sendPartialBatch(b *storage.PartitionBatch, n int) error {
 	head := partial.AppendTo(nil)
 	head = head[:min(len(head), n)]
 	s.Out = append(s.Out, head...)
-	return s.SendZeros(int64(n - len(head)))
+	return conn.SendZeros(s.Conn, int64(n - len(head)))
 }
 
 // prefetch reads the batches that the client's next Fetch is expected to ask for, and then waits for the next request.
