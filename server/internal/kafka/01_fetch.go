@@ -212,7 +212,7 @@ func sendPartialBatch(s *session, b *batch.Framed, n int) error {
 	head := partial.AppendTo(nil)
 	head = head[:min(len(head), n)]
 	s.Out = append(s.Out, head...)
-	return conn.SendZeros(s.Conn, int64(n - len(head)))
+	return conn.SendZeros(s.Conn, int64(n-len(head)))
 }
 
 // prefetch reads the batches that the client's next Fetch is expected to ask for, and then waits for the next request.
