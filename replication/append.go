@@ -162,6 +162,7 @@ func (n *Node) countCompleted(appends []*core.Append) {
 	now := time.Now()
 	for _, a := range appends {
 		n.reportAppended(a, now)
+		reportCompleted(n, a, now)
 		n.queue.Completed(a, now)
 	}
 	n.setQueueTimer(now)

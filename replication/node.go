@@ -43,6 +43,10 @@ type Options struct {
 	// changed. Both must return quickly, and must not call the node. Default: no calls.
 	Appended      func(records, bytes int, took time.Duration)
 	StatusChanged func(old, now core.BasicStatus)
+	// Completed is called for each entry that this node has proposed, just before its callers get the result, which may
+	// be an error. The entry has waited for this node's disk from started to durable, and then for the followers. It
+	// must return quickly, and must not call the node. Default: no calls.
+	Completed func(started, durable, completed time.Time)
 	// Tick is the duration of one tick of the core.
 	Tick time.Duration
 	// Transport sends messages to the other nodes.
@@ -411,6 +415,7 @@ func (n *Node) takeInputs(c *core.Core) {
 			do(c)
 		case f := <-n.writer.done:
 			n.writer.unfinished--
+			noteDurable(n, f)
 			c.Written(f.write, f.err)
 		default:
 			return

@@ -24,6 +24,7 @@ type writer struct {
 	// Guarded by Node.coreLock:
 	queue      []*core.Write // writes that do not fit into the channel
 	unfinished int           // number of writes that were not reported to the core
+	durable    durableWrites
 }
 
 // writeResult is a finished write, and its error.
