@@ -34,7 +34,7 @@ import (
 // envPrefix starts the names of the environment variables that set flags.
 const envPrefix = "ZUE_"
 
-// config holds the settings of the command line and the environment.
+// config holds the settings of the command line, the environment and the file of --config.
 type config struct {
 	member server.MemberOptions // most flags set it directly
 
@@ -77,6 +77,7 @@ const allowAnonymousUsage = "serve clients from public addresses although the cl
 // flags declares the flags in the order of --help and of docs/reference/flags-server.md.
 func (c *config) flags(f *pflag.FlagSet) {
 	f.SortFlags = false
+	f.String("config", "", "YAML `file` with flags, on lines such as \"data-dir: /var/lib/zue\"")
 	f.StringVar(&c.portText, "port", "", "`port` to listen on, instead of <port> (default as in --peers, or 9000)")
 	f.StringVar(&c.member.Dir, "data-dir", "", "`directory` of the log, instead of <data_dir>")
 	f.StringVar(&c.peers, "peers", "",
@@ -277,7 +278,10 @@ type checker func(ok bool, flag, format string, args ...any)
 // read sets c from the arguments, the flags and the environment. The error has a line for each invalid value.
 func (c *config) read(args []string, flags *pflag.FlagSet, stderr io.Writer) error {
 	c.warnings = append(c.warnings, unknownVariables(flags)...)
-	settings, err := applyEnvironment(flags, args)
+	settings, err := applySettings(flags, args)
+	if err != nil && flags.Lookup("config").Value.String() != "" {
+		return err // the checks below would complain about everything that an unreadable file did not set
+	}
 	errs := []error{err}
 	check := func(ok bool, flag, format string, args ...any) {
 		if !ok {
@@ -310,7 +314,7 @@ func (c *config) read(args []string, flags *pflag.FlagSet, stderr io.Writer) err
 	c.readMembership(check, flags, args)
 	c.warnHosts()
 	c.warnUnreadable()
-	return errors.Join(errs...)
+	return withOrigins(flags, errors.Join(errs...))
 }
 
 // readMembership validates the flags with which a node joins a cluster: --join, --node-id and --cluster-secret-file.
@@ -337,8 +341,7 @@ func (c *config) readArguments(args []string, peers string) error {
 	var errs []error
 	if len(args) > 0 {
 		c.portText = args[0]
-	} else if c.portText == "" || strings.HasPrefix(c.portText, "tcp://") {
-		// Kubernetes sets ZUE_PORT to tcp://... if there is a Service named zue.
+	} else if c.portText == "" || isServiceLink(c.portText) {
 		c.portText, c.port = "", defaultPort
 	}
 	if len(args) > 0 || c.portText != "" {
@@ -351,7 +354,9 @@ func (c *config) readArguments(args []string, peers string) error {
 	if len(args) > 1 {
 		c.member.Dir = args[1]
 	}
-	if c.member.Dir == "" {
+	if c.member.Dir == "" && len(args) < 2 {
+		errs = append(errs, errors.New("missing: <data_dir>, or --data-dir, or data-dir in the file of --config"))
+	} else if c.member.Dir == "" {
 		errs = append(errs, errors.New("data directory \"\": must not be empty"))
 	}
 	// Under "bazel run", resolve a relative path against the user's directory.

@@ -29,17 +29,21 @@ const (
 )
 
 func healthCommand() *cobra.Command {
-	return &cobra.Command{
+	var c config
+	server := new(cobra.Command) // has all flags of the server, because the environment and the file may set any
+	c.flags(server.Flags())
+	program.UseGrammar(server)
+	cmd := &cobra.Command{
 		Use:   "health [<port>]",
 		Short: "Check that the server on this machine is ready",
-		Long: `health requests /readyz from the server that the ZUE_ environment variables configure, and fails
-unless the server is ready. It is the health check of the container image, and needs no authentication.`,
+		Long: `health requests /readyz from the server that --config and the ZUE_ environment variables configure, and
+fails unless the server is ready. It is the health check of the container image, and needs no authentication.`,
 		Args: func(_ *cobra.Command, args []string) error {
 			// Allow one optional argument, the port.
 			return program.CheckArgs(args[min(len(args), 1):])
 		},
 		RunE: func(cmd *cobra.Command, args []string) error {
-			page, err := readyURL(args)
+			page, err := readyURL(&c, server.Flags(), args)
 			if err != nil {
 				return program.ValueError{Err: err}
 			}
@@ -50,18 +54,19 @@ unless the server is ready. It is the health check of the container image, and n
 			return err
 		},
 	}
+	cmd.SetFlagErrorFunc(flagError)
+	cmd.Flags().AddFlag(server.Flags().Lookup("config"))
+	cmd.Flags().AddFlag(server.Flags().Lookup("node-id"))
+	return cmd
 }
 
-// readyURL returns the /readyz URL of the server that the ZUE_ environment variables configure. If args is not empty,
-// args[0] is the port.
-func readyURL(args []string) (string, error) {
-	var c config
-	flags := pflag.NewFlagSet("", pflag.ContinueOnError)
-	c.flags(flags)
-	settings, err := applyEnvironment(flags, args)
+// readyURL returns the /readyz URL of the server that the flags of c, the environment and the file of --config
+// configure. If args is not empty, args[0] is the port.
+func readyURL(c *config, flags *pflag.FlagSet, args []string) (string, error) {
+	settings, err := applySettings(flags, args)
 	c.member.Dir = "." // any will do
 	if err = errors.Join(err, c.readArguments(args, settings["peers"])); err != nil {
-		return "", err
+		return "", withOrigins(flags, err)
 	}
 	if !slices.Contains(c.protocols, "http") {
 		return "", fmt.Errorf("%s: the health check needs http", settings["protocols"])

@@ -77,9 +77,10 @@ func command(stderr io.Writer) *cobra.Command {
 <node_id>, it bootstraps a cluster together with the other nodes in the file. With --join, it waits until
 "zue-client cluster add" adds it to a running server or cluster.
 
-Flags can also be set by environment variables, such as ZUE_SYNC for --sync. With ZUE_PORT, ZUE_DATA_DIR
-and ZUE_PEERS, it needs no arguments. docs/reference/configuration.md describes cluster.conf.`,
+Flags can also be set by environment variables, such as ZUE_SYNC for --sync, and in the YAML file of --config.
+With --port, --data-dir and --peers, it needs no arguments. docs/reference/configuration.md describes both files.`,
 		Example: `  zue-server 9000 ./data
+  zue-server --config /etc/zue/zue.yaml
   zue-server 9001 /var/lib/zue cluster.conf 1
   zue-server --join 2 9001 /var/lib/zue --listen 0.0.0.0
   ZUE_DATA_DIR=/var/lib/zue ZUE_PEERS=log1:9000,log2:9000,log3:9000 zue-server`,
@@ -109,7 +110,7 @@ func checkArgs(cmd *cobra.Command, args []string) error {
 	switch {
 	case len(args) == 1 && strings.ContainsFunc(args[0], unicode.IsLetter):
 		return program.Usagef("%q is neither a command nor a port", args[0])
-	case len(args) < 2 && given("data-dir"):
+	case len(args) < 2 && (given("data-dir") || given("config")):
 		return nil
 	case len(args) == 0 && (given("port") || given("peers")):
 		return program.Usagef("missing: <data_dir>, or ZUE_DATA_DIR")
