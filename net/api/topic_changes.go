@@ -63,6 +63,7 @@ type TopicUpdate struct {
 // succeeds or fails independently of the others.
 type TopicChanges struct {
 	Changes []TopicChange `json:"changes" nullable:"false" minItems:"1" maxItems:"10000" doc:"At most one for each topic."`
+	DryRun  bool          `json:"dry_run,omitempty" doc:"Only list the changes that would be refused."`
 }
 
 // TopicChange is a change of one topic.

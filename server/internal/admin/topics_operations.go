@@ -95,7 +95,7 @@ func (tp *Topics) changeTopics(c *broker.Caller, in api.TopicChanges) (out api.R
 			return out, err
 		}
 	}
-	if err := tp.Change(c, changes, validateAndApply); err != nil {
+	if err := tp.Change(c, changes, in.DryRun); err != nil {
 		return out, err
 	}
 	out.Refused = []api.RefusedChange{}
