@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 	"sync/atomic"
 
@@ -14,6 +15,7 @@ import (
 	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/net/api"
+	"github.com/zue-log/zue/net/wire"
 )
 
 // topicNames holds the arguments of "topic create" and "topic delete".
@@ -21,6 +23,8 @@ type topicNames struct {
 	name *string // nil with --stdin, where each input line is a name
 	// settings holds the <setting>=<value> arguments.
 	settings client.Settings
+	// ifNotExists says that a topic that exists already is no error.
+	ifNotExists bool
 }
 
 // changeTopics implements "topic create" and "topic delete". It calls applyChange for the topic in t, or for chunks of
@@ -39,7 +43,11 @@ func (a *app) changeTopics(ctx context.Context, s cli.Server, t topicNames, prog
 		ending = ": " + cli.FormatSettings(t.settings) + "\n"
 	}
 	if t.name != nil {
-		if err := step([]string{*t.name}); err != nil {
+		err := step([]string{*t.name})
+		if t.ifNotExists && cli.IsCode(err, wire.CodeTopicExists) {
+			return a.printChanged("topic "+*t.name+" exists already\n", pastVerb, 0, nil)
+		}
+		if err != nil {
 			return err
 		}
 		return a.printChanged(pastVerb+" topic "+*t.name+ending, pastVerb, 1, nil)
@@ -52,6 +60,9 @@ func (a *app) changeTopics(ctx context.Context, s cli.Server, t topicNames, prog
 		bytes.Add(uint64(b))
 	})
 	stopProgress()
+	if t.ifNotExists {
+		refused = slices.DeleteFunc(refused, func(e *client.TopicError) bool { return e.Err.Code == wire.CodeTopicExists })
+	}
 	printErr := a.printChanged(pastVerb+" "+units.Count(changed, "topic")+ending, pastVerb, changed, refused)
 	if err == nil {
 		err = printErr

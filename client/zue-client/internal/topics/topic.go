@@ -87,6 +87,7 @@ func (a *app) namesCommand(
 
 func (a *app) createTopicCommand() *cobra.Command {
 	var partitions int
+	var ifNotExists bool
 	cmd := a.namesCommand(&cobra.Command{
 		Use:               "create {<name> | --stdin} [<setting>=<value>...]",
 		ValidArgsFunction: cobra.NoFileCompletions,
@@ -100,12 +101,15 @@ have up to 10000 partitions, each of which is an ordered sequence of records wit
 		if err := checkPartitions(partitions); err != nil {
 			return err
 		}
+		t.ifNotExists = ifNotExists
 		create := func(ctx context.Context, c *client.Client, names []string) error {
 			return c.CreateTopicsWith(ctx, partitions, t.settings, names...)
 		}
 		return a.changeTopics(ctx, s, t, "creating", "created", create)
 	})
 	cmd.Flags().IntVarP(&partitions, "partitions", "p", 1, "`number` of partitions of each topic")
+	cmd.Flags().BoolVar(&ifNotExists, "if-not-exists", false,
+		"leave an existing topic as it is, whatever its partitions and settings, instead of failing")
 	return cmd
 }
 
