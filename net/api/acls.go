@@ -115,6 +115,15 @@ type ACL struct {
 	Host       string     `json:"host,omitempty" nullable:"true" doc:"The IP address or the network, such as 10.1.0.0/16, of the clients to which the ACL applies. By default, all."`
 }
 
+// Canonical returns the ACL as the server lists it, so that "topic:orders" from the host "*" becomes "orders".
+func (a ACL) Canonical() ACL {
+	a.Pattern = ParsePattern(a.Pattern).String()
+	if a.Host == "*" {
+		a.Host = ""
+	}
+	return a
+}
+
 // String describes the ACL, as in "read on orders" or "deny write on logs-* from 10.0.0.7".
 func (a ACL) String() string {
 	text := a.Permission.String() + " on " + a.Pattern

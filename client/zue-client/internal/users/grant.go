@@ -1,11 +1,13 @@
 package users
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
 	"slices"
 	"strings"
+	"unicode/utf8"
 
 	"github.com/spf13/cobra"
 
@@ -33,7 +35,7 @@ func (a *app) grantCommand() *cobra.Command {
 	return a.aclCommand(&cobra.Command{
 		Use:   "grant",
 		Short: "Allow or deny operations to a user or a role",
-		Long:  "grant adds ACLs, all in one step, and prints them.\n\n" + grantHelp,
+		Long:  "grant adds ACLs, all in one step, and says which of them existed already.\n\n" + grantHelp,
 		Example: `  zue-client grant shop producer orders
   zue-client grant billing consumer 'orders*' group:billing
   zue-client grant role:payments team 'payments.*'
@@ -68,12 +70,14 @@ func (a *app) aclCommand(
 		}
 		principal := principalOf(args[0])
 		acls, err := parseACLs(args[1], args[2:])
-		var text strings.Builder
 		for i := range acls {
 			acls[i].Deny, acls[i].Host = deny, host
-			fmt.Fprintf(&text, "%s for %s: %s\n", done, principal, acls[i])
 		}
 		return func(ctx context.Context, c *client.Client) error {
+			var before []api.ACL
+			if cmd.Name() == "grant" {
+				before = aclsOf(ctx, c, principal)
+			}
 			if err := change(c, ctx, principal, acls...); err != nil {
 				return err
 			}
@@ -81,10 +85,50 @@ func (a *app) aclCommand(
 				a.warnOfSurprises(args[1], acls)
 				a.warnOfSimilarRole(ctx, c, principal)
 			}
-			return a.Print(text.String(), api.PrincipalACLs{Principal: principal, ACLs: acls})
+			return a.Print(describeACLs(done, api.PrincipalACLs{Principal: principal, ACLs: acls}, before))
 		}, err
 	}, "who", "permissions", "resource")
 	return repeatLastArg(cmd, 3)
+}
+
+// aclsOf returns the ACLs of a principal. It ignores errors, because the change that follows reports them.
+func aclsOf(ctx context.Context, c *client.Client, principal string) []api.ACL {
+	if name, isRole := strings.CutPrefix(principal, api.RolePrincipal); isRole {
+		roles, _ := c.Roles(ctx)
+		if i := slices.IndexFunc(roles, func(r api.Role) bool { return r.Name == name }); i >= 0 {
+			return roles[i].ACLs
+		}
+		return nil
+	}
+	// Begin just before the user, because there may be thousands.
+	name := strings.TrimPrefix(principal, api.UserPrincipal)
+	_, lastRune := utf8.DecodeLastRuneInString(name)
+	for after := name[:len(name)-lastRune]; after < name; {
+		page, _ := client.Call(ctx, c, api.ListUsers, api.NamePage{After: after})
+		if i := slices.IndexFunc(page.Users, func(u api.User) bool { return u.Name == name }); i >= 0 {
+			return page.Users[i].ACLs
+		}
+		after = cmp.Or(page.Next, name)
+	}
+	return nil
+}
+
+// describeACLs returns the output of grant or revoke, as text and for JSON. It marks the ACLs that are in before.
+func describeACLs(done string, changed api.PrincipalACLs, before []api.ACL) (string, any) {
+	result := struct {
+		api.PrincipalACLs
+		Existed []api.ACL `json:"existed,omitempty"`
+	}{PrincipalACLs: changed}
+	var text strings.Builder
+	for _, acl := range changed.ACLs {
+		verb := done
+		if slices.Contains(before, acl.Canonical()) {
+			verb = "exists already"
+			result.Existed = append(result.Existed, acl)
+		}
+		fmt.Fprintf(&text, "%s for %s: %s\n", verb, changed.Principal, acl)
+	}
+	return text.String(), result
 }
 
 // repeatLastArg lets a command that requires count arguments take more of the last one.
