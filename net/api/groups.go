@@ -228,6 +228,19 @@ type GroupSetting struct {
 	Unit       string `json:"unit,omitempty" enum:"milliseconds,bytes"`
 }
 
+// ListConfiguredGroups lists the groups that override a setting, whether they exist or not. It omits those on which the
+// user does not have the describe-configs permission.
+var ListConfiguredGroups = Op[NamePage, GroupNames]{
+	Name: "group.list-configured", HTTP: "GET /v1/group-settings", OnLeader: true,
+	Summary: "List the groups that have settings of their own",
+}
+
+// GroupNames is a page of the names of groups, in ascending order.
+type GroupNames struct {
+	Groups []string `json:"groups" nullable:"false"`
+	Next   string   `json:"next,omitempty" doc:"If there are more groups, the value of after for the next page."`
+}
+
 // AlterGroup changes the settings of a group, which need not exist. It requires the alter-configs permission on the
 // group and, to set a dead-letter topic, write on that topic.
 var AlterGroup = Op[GroupChange, None]{

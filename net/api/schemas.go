@@ -131,7 +131,7 @@ type Registration struct {
 	DryRun    bool  `json:"dry_run,omitempty" doc:"Only list the incompatibilities. The read permission is enough for that."`
 }
 
-// Registered is the result of [RegisterSchema]. After a dry run, it has only Incompatibilities.
+// Registered is the result of [RegisterSchema]. After a dry run, Schema is nil unless the subject has it already.
 type Registered struct {
 	Schema            *Schema           `json:"registered,omitempty"`
 	Created           bool              `json:"created" doc:"False if the subject already had the schema."`

@@ -14,6 +14,7 @@ import (
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/groups"
+	"github.com/zue-log/zue/server/internal/limit"
 	"github.com/zue-log/zue/server/internal/txn"
 )
 
@@ -25,6 +26,9 @@ func (c *Coordinator) handleSettings() {
 	broker.Handle(c.broker, api.DescribeGroupSettings, c.settings)
 	broker.Handle(c.broker, api.AlterGroup, c.configure)
 	broker.Handle(c.broker, configuredGroups, c.configured)
+	broker.Handle(c.broker, api.ListConfiguredGroups, func(by *broker.Caller, in api.NamePage) (api.GroupNames, error) {
+		return listConfigured(c, by, in.After)
+	})
 }
 
 // settings returns all settings of a group, including defaults. It requires describe-configs permission on the group.
@@ -106,4 +110,33 @@ func (c *Coordinator) configured(caller *broker.Caller, _ struct{}) (names []str
 	})
 	slices.Sort(names)
 	return names, c.groupError(err)
+}
+
+// configuredPage is the number of groups in a page of [api.ListConfiguredGroups].
+const configuredPage = 1000
+
+// listConfigured returns a page of the groups that override a setting, as far as the caller may see their settings.
+func listConfigured(c *Coordinator, caller *broker.Caller, after string) (page api.GroupNames, err error) {
+	leave, err := caller.Meter.EnterScan()
+	if err != nil {
+		return page, err
+	}
+	defer leave()
+	var names []string
+	err = c.runner.Read(c.limits.Stopping, func(m *txn.Machine, _ time.Time) error {
+		names = m.Configured()
+		return nil
+	})
+	if err != nil {
+		return page, c.groupError(err)
+	}
+	names = slices.DeleteFunc(names, func(name string) bool {
+		return name <= after || !caller.MayUseGroup(api.PermissionDescribeConfigs, name)
+	})
+	slices.Sort(names)
+	page.Groups = append([]string{}, names[:min(len(names), configuredPage)]...)
+	if len(names) > configuredPage {
+		page.Next = names[configuredPage-1]
+	}
+	return page, caller.Meter.Take(len(page.Groups) * limit.ShownMemory)
 }

@@ -66,7 +66,7 @@ func (r *Service) compareSchemas(
 }
 
 // CheckSchema compares a schema with a version of its subject or, for version 0, with those that the subject's level
-// selects. It requires the read or the write permission. A dry run also passes if the subject has the schema already.
+// selects. It requires the read or the write permission.
 func (r *Service) CheckSchema(c *broker.Caller, in api.Registration, version int32) ([]api.Incompatibility, error) {
 	candidate, err := r.parseCandidate(c, in)
 	if err != nil {
@@ -77,9 +77,6 @@ func (r *Service) CheckSchema(c *broker.Caller, in api.Registration, version int
 		only, err := s.Version(in.Subject, version, false)
 		if err != nil && version > 0 {
 			return errcode.New(errcode.UnknownVersion, "version %d of subject %q not found", version, in.Subject)
-		}
-		if in.DryRun && s.Existing(candidate) != nil {
-			return nil
 		}
 		comparisons = s.Comparisons(candidate, only)
 		return s.CheckUnambiguous(candidate)
@@ -146,6 +143,32 @@ func (r *Service) updateSchemas(
 	return change, err
 }
 
+// tryRegistration returns the version that has a schema already, or else the schema's incompatibilities.
+func (r *Service) tryRegistration(c *broker.Caller, in api.Registration) (result api.Registered, err error) {
+	candidate, err := r.parseCandidate(c, in)
+	if err != nil {
+		return result, err
+	}
+	var existing Bundle
+	var comparisons []Comparison
+	err = r.viewSchemas(c, func(s *State) error {
+		if existing.Version = s.Existing(candidate); existing.Version != nil {
+			return nil
+		}
+		comparisons = s.Comparisons(candidate, nil)
+		return s.CheckUnambiguous(candidate)
+	})
+	if err != nil {
+		return result, err
+	}
+	if existing.Version != nil {
+		registered, err := expand(c, existing)
+		return api.Registered{Schema: &registered}, err
+	}
+	result.Incompatibilities, err = r.compareSchemas(c, candidate, comparisons)
+	return result, err
+}
+
 func (r *Service) registerSchema(c *broker.Caller, in api.Registration) (result api.Registered, err error) {
 	if c.Forwarded() { // otherwise, the protocol has reserved the memory
 		if err := c.Meter.Take(limit.TextFactor * len(in.Text)); err != nil {
@@ -153,8 +176,7 @@ func (r *Service) registerSchema(c *broker.Caller, in api.Registration) (result 
 		}
 	}
 	if in.DryRun {
-		result.Incompatibilities, err = r.CheckSchema(c, in, 0)
-		return result, err
+		return r.tryRegistration(c, in)
 	}
 	if err := c.CheckSubject(api.PermissionWrite, in.Subject); err != nil {
 		return result, err
