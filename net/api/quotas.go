@@ -15,6 +15,13 @@ var (
 		Summary:  "List all quotas, and how much each prefix uses",
 		OnLeader: true,
 	}
+	// ListOwnQuotas requires no permission.
+	ListOwnQuotas = Op[None, QuotaList]{
+		Name:     "quota.own",
+		HTTP:     "GET /v1/quotas/own",
+		Summary:  "List the quotas of the user, the defaults, and the quotas of the topics that the user may describe",
+		OnLeader: true,
+	}
 	// SetQuotas requires the alter-configs permission on the cluster, which must have users.
 	SetQuotas = Op[QuotaChanges, None]{
 		Name:    "quota.set",
@@ -83,7 +90,7 @@ type QuotaList struct {
 // QuotaUsage is a quota, and how much of it is in use.
 type QuotaUsage struct {
 	Quota
-	Used *int64 `json:"used,omitempty" doc:"Only for a prefix, and absent until the node has measured it."`
+	Used *int64 `json:"used,omitempty" doc:"Only for a prefix, and absent until the node has measured it. quota.own has it only if the user may describe the whole prefix."`
 }
 
 // MaxClients is the maximum number of connections in a [ClientList].

@@ -137,6 +137,8 @@ func (us *Users) register() {
 	broker.Handle(us.broker, api.RevokeToken, us.revokeToken)
 	broker.Handle(us.broker, api.ListQuotas, us.listQuotas)
 	broker.Handle(us.broker, api.SetQuotas, us.setQuotas)
+	broker.Handle(us.broker, api.ListOwnQuotas, us.listOwnQuotas)
+	broker.Handle(us.broker, api.ChangeUsers, us.changeMany)
 	broker.Handle(us.broker, commitUsers, us.commitUsers)
 }
 

@@ -46,8 +46,10 @@ The name or id * sets the default for each user or client id. The quotas are:
 		Args:    cli.AtLeast("entity", "quota"),
 		RunE:    a.OnServer(a.changeQuotas),
 	}, a.withAction(&cobra.Command{
-		Use:     "list",
-		Short:   "List all quotas, and how much each prefix uses",
+		Use:   "list",
+		Short: "List all quotas, and how much each prefix uses",
+		Long: `list shows all quotas. Without the describe-configs permission on the cluster, it shows those of your user, the
+defaults, and those of the topics that you may describe.`,
 		Example: "  zue-client quota list",
 	}, func(*cobra.Command, []string) (userAction, error) { return a.listQuotas, nil }))
 	return cmd
@@ -130,7 +132,17 @@ func cutEntity(args []string) (e api.QuotaEntity, rest []string) {
 }
 
 func (a *app) listQuotas(ctx context.Context, c *client.Client) error {
-	list, err := client.Call(ctx, c, api.ListQuotas, api.None{})
+	query := api.AccessQuery{Permission: api.PermissionDescribeConfigs, Resource: api.ClusterPattern}
+	mayListAll, err := c.CanI(ctx, query)
+	if err != nil {
+		return err
+	}
+	op := api.ListQuotas
+	if !mayListAll.Allowed {
+		op = api.ListOwnQuotas
+		a.Warn("showing only the quotas that apply to user %q", mayListAll.User)
+	}
+	list, err := client.Call(ctx, c, op, api.None{})
 	if err != nil {
 		return err
 	}
@@ -140,6 +152,8 @@ func (a *app) listQuotas(ctx context.Context, c *client.Client) error {
 		switch {
 		case q.Used == nil && q.Name == api.StoredBytes:
 			t.Add("%s\t%s\t%s\tunknown", q.QuotaEntity, q.Name, units.Size(q.Value))
+		case q.Used == nil && q.Name == api.PartitionCount:
+			t.Add("%s\t%s\t%d\tunknown", q.QuotaEntity, q.Name, q.Value)
 		case q.Used == nil:
 			t.Add("%s\t%s\t%s/s\t-", q.QuotaEntity, q.Name, units.Size(q.Value))
 		case q.Name == api.StoredBytes:
