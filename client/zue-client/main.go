@@ -17,6 +17,7 @@ import (
 
 	"github.com/zue-log/zue/client/zue-client/internal/cli"
 	"github.com/zue-log/zue/client/zue-client/internal/cluster"
+	"github.com/zue-log/zue/client/zue-client/internal/config"
 	_ "github.com/zue-log/zue/client/zue-client/internal/gc" // makes garbage collections rare
 	"github.com/zue-log/zue/client/zue-client/internal/groups"
 	"github.com/zue-log/zue/client/zue-client/internal/records"
@@ -48,6 +49,7 @@ func newRoot(a *cli.App) *cobra.Command {
 	root.AddCommand(schemas.Commands(a)...)
 	root.AddCommand(groups.Commands(a)...)
 	root.AddCommand(users.Commands(a)...)
+	root.AddCommand(config.Commands(a)...)
 	root.AddCommand(cluster.Commands(a)...)
 	return root
 }
