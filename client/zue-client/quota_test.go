@@ -46,3 +46,28 @@ func TestWorkSlowsDownForItsQuota(t *testing.T) {
 	got := startWork(t.Context(), address, "--from start --until-empty --user root", "cut -c 1").wait()
 	require.Equal(t, ok("a\nb\n"), ignoreStderr(got), got.stderr)
 }
+
+func TestUserSeesItsOwnQuotas(t *testing.T) {
+	_, run := startWithUsers(t)
+	for _, line := range []string{
+		"topic create search.index",
+		"topic create secret.plans",
+		"grant ann team payments.*",
+		"grant ann write search.index",
+		"quota set user:ann producer_byte_rate=1MiB",
+		"quota set user:root producer_byte_rate=2MiB",
+		"quota set user:* consumer_byte_rate=3MiB",
+		"quota set client:loader consumer_byte_rate=4MiB",
+		"quota set prefix:payments. partitions=5",
+		"quota set prefix:search. partitions=6",
+		"quota set prefix:secret. partitions=7",
+	} {
+		require.Equal(t, exitOK, run("", line+" --user root").code, line)
+	}
+	require.Equal(t, result{exitOK, `entity              quota               limit      used
+user "*"            consumer_byte_rate  3.0 MiB/s  -
+user "ann"          producer_byte_rate  1.0 MiB/s  -
+prefix "payments."  partitions          5          0
+prefix "search."    partitions          6          unknown
+`, "zue-client: showing only the quotas that apply to user \"ann\"\n"}, run("", "quota list --user ann"))
+}

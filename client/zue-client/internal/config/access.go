@@ -139,7 +139,8 @@ func (a *accessPlanner) planACLs(s section, principal string, want []acl, have [
 // planUser plans the changes of a user. have is zero if the cluster does not know the user.
 func (a *accessPlanner) planUser(want user, have api.User) {
 	principal := api.UserPrincipal + want.Name
-	// The server refuses deny ACLs for unknown users and for administrators, so they join the step that ends that state.
+	// The server refuses deny ACLs for unknown users and for administrators, so they join the step that ends that
+	// state.
 	denyPhase := addDenies
 	switch {
 	case isExternal(want.Name) && want.hasPassword():

@@ -34,7 +34,7 @@ func applyCommand(a *cli.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "apply {<file> | -}...",
 		Short: "Make the cluster match YAML files",
-		Long: `apply compares the files with the cluster, checks and prints the changes that are necessary, and makes them.
+		Long: `apply compares the files with the cluster, checks and prints the necessary changes, and makes them.
 If it is interrupted, run it again. "config export" prints a file to start from.
 
 What the files omit stays as it is, unless you add --prune. Even then, apply removes something only if it is in the
@@ -111,8 +111,9 @@ func (ap *applier) apply(c *cluster, want *desired) error {
 	if p.isOlderServer {
 		c.warn("the server is too old to check all changes in advance, or to change a user's roles at one instant")
 	}
-	if p.kept > 0 {
-		c.warn("keeping %s in the scope that the files omit: --prune would remove them", units.Count(p.kept, "item"))
+	if len(p.kept) > 0 {
+		c.warn("without --prune, keeping %s that the files omit, beginning with %s",
+			units.Count(len(p.kept), "item"), p.kept[0])
 	}
 	if !ap.app.JSON { // the plan comes before the changes, which can take a while
 		if err := ap.app.Print(describePlan(p.steps), nil); err != nil {
@@ -129,7 +130,7 @@ func (ap *applier) apply(c *cluster, want *desired) error {
 	case err == nil:
 		summary = "made " + count + "\n"
 	}
-	result := map[string]any{"changes": append([]*step{}, p.steps...), "applied": applied, "kept": p.kept}
+	result := map[string]any{"changes": append([]*step{}, p.steps...), "applied": applied, "kept": len(p.kept)}
 	return cmp.Or(err, ap.app.Print(summary, result))
 }
 
@@ -141,7 +142,7 @@ func (ap *applier) execute(p *plan) (applied int, err error) {
 	case ap.dryRun:
 		return 0, nil
 	case !ap.allowDeletion && slices.ContainsFunc(p.steps, func(s *step) bool { return s.Deletes != "" }):
-		return 0, errors.New("nothing was changed, because the plan deletes data: add --allow-deletion if you mean that")
+		return 0, errors.New("nothing was changed, because the plan deletes data: add --allow-deletion to consent")
 	}
 	for _, batch := range batches(p.steps, batchSize) {
 		if err := p.run(batch); err != nil {

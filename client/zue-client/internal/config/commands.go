@@ -1,9 +1,9 @@
-// Package config implements "zue-client config": it keeps a cluster's topics, users, quotas, schemas and settings in YAML
-// files, and changes the settings of the whole cluster. docs/guides/configuration-as-code.md describes the files.
+// Package config implements "zue-client config": it keeps a cluster's topics, users, quotas, schemas and settings in
+// YAML files, and changes the settings of the whole cluster. docs/guides/configuration-as-code.md describes the files.
 //
-// An apply parses and merges the files, compares them with the cluster, lets the server check each step of the resulting
-// plan, and only then makes the steps, in the order of their phases. It keeps no state, so a second run plans what an
-// interrupted one has left.
+// An apply parses and merges the files, compares them with the cluster, lets the server check each step of the
+// resulting plan, and only then makes the steps, in the order of their phases. It keeps no state, so a second run plans
+// what an interrupted one has left.
 package config
 
 import (
@@ -22,8 +22,8 @@ func Commands(a *cli.App) []*cobra.Command {
 	cmd := cli.Parent(&cobra.Command{
 		Use:   "config",
 		Short: "Keep the cluster's configuration in files, and change its settings",
-		Long: `export and apply keep topics, users, roles, ACLs, quotas, the settings of groups, schemas and the cluster's
-settings in YAML files. set, unset and list manage the cluster's settings, which override the flags of all nodes.`,
+		Long: `export and apply keep topics, users, roles, ACLs, quotas, the settings of groups, schemas and the
+cluster's settings in YAML files. set, unset and list manage those settings, which override the flags of all nodes.`,
 		Example: `  zue-client config export > cluster.yaml
   zue-client config apply cluster.yaml
   zue-client config set retention-age=7d --allow-deletion`,
@@ -51,8 +51,8 @@ func exportCommand(a *cli.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "export",
 		Short: "Print the cluster's configuration as YAML",
-		Long: `export prints a file for "config apply", without passwords and tokens. It warns of the sections that it leaves
-out because you may not see them.`,
+		Long: `export prints a file for "config apply", without passwords and tokens. It warns of the sections that
+it leaves out because you may not see them.`,
 		Example: `  zue-client config export > cluster.yaml
   zue-client config export --scope 'payments.*' > payments.yaml`,
 		Args: cli.WantArgs(),

@@ -65,7 +65,7 @@ func parse(path string, data []byte) (files []*file, err error) {
 			break
 		}
 		if err != nil {
-			return nil, syntaxError(path, err)
+			return nil, syntaxError(path, text, err)
 		}
 		if root := document.Content[0]; !isNull(root) {
 			files = append(files, new(file))
@@ -81,13 +81,16 @@ func parse(path string, data []byte) (files []*file, err error) {
 }
 
 // syntaxError rewords an error of the YAML parser, such as "yaml: line 3: ...", to begin like all others.
-func syntaxError(path string, err error) error {
+func syntaxError(path string, text []byte, err error) error {
 	message := strings.TrimPrefix(err.Error(), "yaml:")
 	if strings.Contains(message, "anchor") || strings.Contains(message, "alphabetic or numeric") {
 		message += `; write quotes around a value that begins with *, as in "*"`
 	}
 	if strings.Contains(message, "cannot start any token") {
 		message += "; indent with spaces instead of tabs, and write quotes around a value that begins with @ or %"
+	}
+	if bytes.ContainsRune(text, '\u00a0') {
+		message += "; the file has non-breaking spaces, which YAML does not take for spaces"
 	}
 	return fmt.Errorf("%s:%s", path, strings.TrimPrefix(message, " line "))
 }
@@ -100,7 +103,8 @@ const (
 )
 
 // decoder fills the types of a file from YAML nodes. Unlike the library's own decoding, it records the line of each
-// item, reads numbers with the grammar of all other inputs, and words its errors for people who do not know these types.
+// item, reads numbers with the grammar of all other inputs, and words its errors for people who do not know these
+// types.
 type decoder struct {
 	path   string
 	budget int // the number of nodes that may still be visited

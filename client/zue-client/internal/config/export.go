@@ -79,7 +79,8 @@ func exportTopics(c *cluster, f *file) error {
 		f.Topics = append(f.Topics, exported)
 	}
 	if hidden > 0 {
-		c.warn("the settings of %s are left out, because user %s may not see them", units.Count(hidden, "topic"), c.self.User)
+		c.warn("the settings of %s are left out, because user %s may not see them",
+			units.Count(hidden, "topic"), c.self.User)
 	}
 	return nil
 }
@@ -181,6 +182,10 @@ func exportSchemas(c *cluster, f *file) error {
 		live, _, err := c.versions(name)
 		if err != nil {
 			return err
+		}
+		if len(live) > 0 && int(live[len(live)-1].Version) != len(live) {
+			c.warn("subject %s has deleted versions: in another cluster, the others get new numbers, "+
+				"so check the references to them", name)
 		}
 		for _, v := range live {
 			exported.Versions = append(exported.Versions,

@@ -12,8 +12,8 @@ import (
 // file is one YAML document. Its keys are those of the HTTP API. A section that is nil is absent, and is neither read
 // nor pruned.
 //
-// The tags declare the format for the decoder, the encoder and the JSON Schema: a key is required unless it has omitempty
-// or omitzero.
+// The tags declare the format for the decoder, the encoder and the JSON Schema: a key is required unless it has
+// omitempty or omitzero.
 type file struct {
 	place
 	Scope          scope           `json:"scope,omitzero" doc:"The names, or prefixes followed by *, that the file is responsible for. --prune needs it."`
@@ -100,7 +100,12 @@ type value struct {
 }
 
 // MarshalJSON implements json.Marshaler.
-func (v value) MarshalJSON() ([]byte, error) { return json.Marshal(v.text) }
+func (v value) MarshalJSON() ([]byte, error) {
+	if v.isNull {
+		return []byte("null"), nil
+	}
+	return json.Marshal(v.text)
+}
 
 // placeOf returns the place of the setting that a server's message is about, or else fallback.
 func (s settings) placeOf(message string, fallback place) place {

@@ -42,7 +42,7 @@ func merge(files []*file, prune bool) (*desired, error) {
 			d.problems.add(f.errorf("%w", err))
 		}
 		if prune && len(f.Scope) == 0 {
-			d.problems.add(f.errorf(`--prune needs a scope in each file, such as scope: ["payments.*"], or ["*"] for all`))
+			d.problems.add(f.errorf(`--prune needs a scope in each file, such as ["payments.*"], or ["*"] for all`))
 		}
 		d.addSections(f)
 		d.addAccess(f)

@@ -11,8 +11,8 @@ import (
 	"github.com/zue-log/zue/net/wire"
 )
 
-// phase orders the steps of a plan. Wherever an apply stops, each request that the cluster allows is one that it allowed
-// before the apply or will allow after it.
+// phase orders the steps of a plan. Wherever an apply stops, each request that the cluster allows is one that it
+// allowed before the apply or will allow after it.
 //
 // That holds because all old and new deny ACLs are in place from the first phase to the last, and because nobody ever
 // combines an old role with the role's new ACLs, or a new role with its old ACLs.
@@ -74,7 +74,7 @@ type plan struct {
 	want    *desired
 
 	steps    []*step
-	kept     int // the things in the scope that only --prune would remove
+	kept     []string // what only --prune would remove, such as "orders under topics"
 	problems problems
 
 	quotas []api.Quota // those that will apply afterwards, if the files have quotas
@@ -124,7 +124,7 @@ func (p *plan) prunes(s section, name string) bool {
 		return false
 	}
 	if !p.prune {
-		p.kept++
+		p.kept = append(p.kept, name+" under "+string(s))
 	}
 	return p.prune
 }

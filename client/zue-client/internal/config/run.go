@@ -65,7 +65,8 @@ func (p *plan) changeTopics(batch []*step, dryRun bool) ([]api.RefusedChange, er
 		request.Changes = append(request.Changes, *s.topic)
 	}
 	result, err := call(p.cluster, api.ChangeTopics, request)
-	if slices.ContainsFunc(result.Refused, func(r api.RefusedChange) bool { return r.Index < 0 || r.Index >= len(batch) }) {
+	isUnknown := func(r api.RefusedChange) bool { return r.Index < 0 || r.Index >= len(batch) }
+	if slices.ContainsFunc(result.Refused, isUnknown) {
 		return nil, errors.New("the server refuses a change that was not requested")
 	}
 	return result.Refused, err

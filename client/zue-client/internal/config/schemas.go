@@ -177,7 +177,8 @@ func (sp *schemaPlanner) newVersion(subject string, v version) (_ *api.Schema, e
 		}
 		target := sp.versions[r.Subject][i]
 		serverCanCheck = serverCanCheck && target.ID != 0
-		for _, imported := range append(slices.Clone(target.Imports), api.SchemaImport{Name: r.Name, Text: target.Text}) {
+		direct := api.SchemaImport{Name: r.Name, Text: target.Text}
+		for _, imported := range append(slices.Clone(target.Imports), direct) {
 			if !slices.Contains(s.Imports, imported) {
 				s.Imports = append(s.Imports, imported)
 			}
@@ -197,7 +198,9 @@ func (sp *schemaPlanner) newVersion(subject string, v version) (_ *api.Schema, e
 
 // definition returns the schema, which it reads from its file if necessary.
 func (v version) definition() (d api.SchemaDefinition, err error) {
-	d = api.SchemaDefinition{Type: cmp.Or(v.Type, api.Avro), Text: v.Schema, References: v.References, Metadata: v.Metadata}
+	d = api.SchemaDefinition{
+		Type: cmp.Or(v.Type, api.Avro), Text: v.Schema, References: v.References, Metadata: v.Metadata,
+	}
 	switch extension := filepath.Ext(v.SchemaFile); {
 	case (v.Schema == "") == (v.SchemaFile == ""):
 		return d, errors.New("a version needs either schema or schema_file")
@@ -273,7 +276,8 @@ func (sp *schemaPlanner) planDeletions() error {
 			return err
 		}}
 		_, listedReferrer := sp.versions[described.Name] // it was read only if a new version refers to it
-		if listedReferrer || slices.ContainsFunc(described.ReferencedBy, func(name string) bool { return !isPruned[name] }) {
+		stays := func(name string) bool { return !isPruned[name] }
+		if listedReferrer || slices.ContainsFunc(described.ReferencedBy, stays) {
 			p.problems.add(s.refused(errors.New("a subject that stays refers to it")))
 		}
 		if err := sp.add(s, api.PermissionAlterConfigs, described.Name, described.Settings.Mode); err != nil {

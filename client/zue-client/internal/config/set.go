@@ -76,7 +76,7 @@ func changeConfig(ctx context.Context, a *cli.App, c *client.Client, request api
 	verb := "would change"
 	if !request.DryRun {
 		if deletes != "" && !request.AllowDeletion {
-			return fmt.Errorf("nothing was changed, because that deletes %s: add --allow-deletion if you mean that", deletes)
+			return fmt.Errorf("nothing was changed, because that deletes %s: add --allow-deletion to consent", deletes)
 		}
 		if _, err := client.Call(ctx, c, api.ChangeConfig, request); err != nil {
 			return err
@@ -105,7 +105,7 @@ func listCommand(a *cli.App) *cobra.Command {
 			}
 			t.Add("%s\t%s\t%s", cli.Printable(s.Name), cli.Printable(cmp.Or(s.Value, "-")), cli.Printable(source))
 			if s.Suspended != "" {
-				a.Warn(`%s=%s is suspended since a restore: confirm it with "zue-client config set"`, s.Name, s.Suspended)
+				a.Warn(`%s=%s is suspended since a restore: confirm it with "config set"`, s.Name, s.Suspended)
 			}
 		}
 		return a.PrintList(t.String(), cli.Items(config.Settings))
@@ -114,8 +114,8 @@ func listCommand(a *cli.App) *cobra.Command {
 		Use:     "list",
 		Aliases: []string{"ls"},
 		Short:   "List the cluster's settings, and where each value comes from",
-		Long: `list shows the value of each setting, and its source: stored by "config set" or "config apply", a flag of the
-node that responds, or the default.`,
+		Long: `list shows the value of each setting, and its source: stored by "config set" or "config apply", a flag
+of the node that responds, or the default.`,
 		Example: "  zue-client config list",
 		Args:    cli.WantArgs(),
 		RunE: a.OnServer(func(cmd *cobra.Command, s cli.Server, _ []string) error {

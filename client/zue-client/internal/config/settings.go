@@ -151,7 +151,8 @@ func planSettings(p *plan) error {
 		return nil
 	}
 	s := step{Change: "change the cluster's settings", phase: changeSettings, settings: p.want.Settings}
-	result, err := call(p.cluster, api.ChangeConfig, api.ConfigChange{Settings: changes, DryRun: true, AllowDeletion: true})
+	trial := api.ConfigChange{Settings: changes, DryRun: true, AllowDeletion: true}
+	result, err := call(p.cluster, api.ChangeConfig, trial)
 	if err != nil || len(result.Changes) == 0 {
 		return p.check(&s, err)
 	}

@@ -93,8 +93,8 @@ func planAlteration(p *plan, want topic, have api.Topic) error {
 			topic: &api.TopicChange{Op: api.GrowTopic, Name: want.Name, Partitions: uint32(want.Partitions)},
 		})
 	case want.Partitions != 0 && want.Partitions < count:
-		p.problems.add(want.errorf("topic %s has %d partitions, and partitions cannot be removed: write %[2]d, "+
-			`or copy it with "zue-client topic copy"`, want.Name, count))
+		p.problems.add(want.errorf("topic %s has %s, and partitions cannot be removed: write %d, "+
+			`or copy it with "zue-client topic copy"`, want.Name, units.Count(count, "partition"), count))
 	}
 	own := overrides(have)
 	changes := p.diffSettings(want.Settings, own, func(name string) bool {

@@ -61,7 +61,8 @@ func (a *app) changeTopics(ctx context.Context, s cli.Server, t topicNames, prog
 	})
 	stopProgress()
 	if t.ifNotExists {
-		refused = slices.DeleteFunc(refused, func(e *client.TopicError) bool { return e.Err.Code == wire.CodeTopicExists })
+		exists := func(e *client.TopicError) bool { return e.Err.Code == wire.CodeTopicExists }
+		refused = slices.DeleteFunc(refused, exists)
 	}
 	printErr := a.printChanged(pastVerb+" "+units.Count(changed, "topic")+ending, pastVerb, changed, refused)
 	if err == nil {

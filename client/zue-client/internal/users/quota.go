@@ -48,8 +48,8 @@ The name or id * sets the default for each user or client id. The quotas are:
 	}, a.withAction(&cobra.Command{
 		Use:   "list",
 		Short: "List all quotas, and how much each prefix uses",
-		Long: `list shows all quotas. Without the describe-configs permission on the cluster, it shows those of your user, the
-defaults, and those of the topics that you may describe.`,
+		Long: `list shows all quotas. Without the describe-configs permission on the cluster, it shows those of
+your user, the defaults, and those of the topics that you may describe.`,
 		Example: "  zue-client quota list",
 	}, func(*cobra.Command, []string) (userAction, error) { return a.listQuotas, nil }))
 	return cmd
