@@ -5,6 +5,7 @@ import (
 
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/server/internal/broker"
+	"github.com/zue-log/zue/server/internal/slow"
 )
 
 // Approximate memory, in bytes, for measuring a connection, and for showing it in a response.
@@ -21,6 +22,8 @@ func (in *instance) listClients(c *broker.Caller, q api.ClientQuery) (list api.C
 		return list, err
 	}
 	defer leave()
+	measuring := c.Meter.Timer.Begin(slow.Idle)
 	list = in.conns.Clients(time.Duration(q.IntervalMillis) * time.Millisecond)
+	measuring.End()
 	return list, c.Meter.Take(list.Total*measuredClientMemory + len(list.Clients)*shownClientMemory)
 }

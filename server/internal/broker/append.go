@@ -13,6 +13,7 @@ import (
 	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/limit"
 	"github.com/zue-log/zue/server/internal/quota"
+	"github.com/zue-log/zue/server/internal/slow"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 )
@@ -26,6 +27,8 @@ const (
 	// maxStreamedEntry is the size, in bytes, at which a non-atomic produce request is split into several log entries.
 	// It is 1 KiB less than the largest pooled buffer, so that the entry's table of batches fits into that buffer, too.
 	maxStreamedEntry = limit.MaxPooled - 1<<10
+	// quickToValidate is the size, in bytes, up to which an append's validation is not timed apart from its commit.
+	quickToValidate = 16 << 10
 	// maxBufferedRecords is the maximum number of records in a [RecordBuffer].
 	maxBufferedRecords = 1024
 	// maxRecordOverhead is the maximum difference, in bytes, between a record and a batch that has only this record.
@@ -268,12 +271,19 @@ func (c *Caller) newEntry(a *Append, size int, r *RecordBuffer) *entry {
 	e.client = c.Meter.Owner()
 	// A client that has to wait first returns its large pooled buffers, so that other clients can use them.
 	beforeBlocking := func() {
-		_ = c.Meter.BeforeWait() // if this fails, so does the connection's next write
+		c.Meter.Timer.Begin(slow.Queue) // until the commit begins, below
+		_ = c.Meter.BeforeWait()        // if this fails, so does the connection's next write
 		if r != nil {
 			r.releaseBuffer(slices.Clone(r.records))
 		}
 	}
 	e.reserved = c.broker.Limits.Appends.Take(c.broker.Limits.Aborted, size, beforeBlocking)
+	// The phase lasts until the response.
+	if size <= quickToValidate {
+		c.Meter.Timer.BeginSoonAfter(slow.Commit)
+	} else {
+		c.Meter.Timer.Begin(slow.Commit)
+	}
 	a.pending.Add(1)
 	return e
 }

@@ -8,6 +8,7 @@ import (
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/server/internal/errcode"
+	"github.com/zue-log/zue/server/internal/slow"
 )
 
 // AppendAndWait atomically appends 1 to [wire.MaxAppendBatches] batches for different partitions, and blocks until the
@@ -106,6 +107,7 @@ func (c *Caller) appendLocally(batches []Batch) (outcome appendOutcome, err erro
 	done := make(chan struct{})
 	// Last and Alone tell the node that this client sends nothing else until it has the result.
 	a := Append{Batches: slices.Clone(batches), Last: true, Alone: true, Done: func() { close(done) }}
+	defer c.Meter.Timer.Begin(slow.Unknown).End() // ends the phase that the append begins
 	c.appendPaid(&a, a.Kind)
 	<-done
 	switch err = a.Err; {

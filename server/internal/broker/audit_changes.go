@@ -2,6 +2,7 @@ package broker
 
 import (
 	"github.com/zue-log/zue/server/internal/audit"
+	"github.com/zue-log/zue/server/internal/slow"
 )
 
 // Auditing reports whether the cluster keeps an audit log, as it does if clients must authenticate.
@@ -14,6 +15,7 @@ func (c *Caller) Auditing() bool {
 // have been checked. Except for a Rescue, this node must be the leader. The error is that of change, or else the reason
 // why change was not called.
 func (c *Caller) Audited(kind audit.ChangeKind, events []audit.Event, change func() error) error {
+	defer c.Meter.Timer.Begin(slow.Commit).End()
 	if len(events) == 0 || !c.Auditing() {
 		return change()
 	}
@@ -22,6 +24,7 @@ func (c *Caller) Audited(kind audit.ChangeKind, events []audit.Event, change fun
 
 // AuditChange is like [Caller.Audited], even in a cluster without users.
 func (b *Broker) AuditChange(c *Caller, kind audit.ChangeKind, events []audit.Event, change func() error) error {
+	defer c.Meter.Timer.Begin(slow.Commit).End()
 	return b.Audit.Change(b.Limits.Aborted, c.AuditAuthor(), kind, events, change)
 }
 

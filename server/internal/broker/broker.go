@@ -103,6 +103,9 @@ func New(o Options) *Broker {
 	Handle(b, forwardAppend, (*Caller).appendForwarded)
 	Handle(b, newProducerID, (*Caller).createProducerID)
 	Handle(b, forwardAudit, appendForwardedAudit)
+	if o.Limits.Slow != nil {
+		serveSlowRequests(b)
+	}
 	o.Scheduler.Go(&b.tasks, func() { b.Outages.Log(o.Scheduler, o.Logger) })
 	if o.AuditInterval > 0 {
 		b.tasks.Go(func() { b.Audit.FlushRegularly(o.Limits.Stopping, o.AuditInterval) })

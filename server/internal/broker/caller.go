@@ -13,6 +13,7 @@ import (
 	"github.com/zue-log/zue/server/internal/limit"
 	"github.com/zue-log/zue/server/internal/outage"
 	"github.com/zue-log/zue/server/internal/quota"
+	"github.com/zue-log/zue/server/internal/slow"
 )
 
 // Caller is the broker's API for one client during one request. Its methods check the client's permissions and resource
@@ -120,7 +121,9 @@ func (c *Caller) ReadIndex(timeout time.Duration) (end uint64, err error) {
 		ctx, cancel = context.WithTimeout(ctx, timeout)
 		defer cancel()
 	}
+	wait := TimeReadIndex(c)
 	end, err = c.broker.ReadIndex(ctx)
+	wait.End()
 	c.caughtUp = err == nil
 	c.refreshPermissions()
 	return end, err
@@ -184,7 +187,10 @@ func (c *Caller) AwaitLeader(do func() error) error {
 			return err
 		}
 		timedOut := clock.Now().Sub(began) >= outage.LeaderlessAfter
-		if timedOut || clock.Sleep(c.broker.Limits.Stopping, LeaderPoll) != nil {
+		wait := c.Meter.Timer.Begin(slow.Leader)
+		givesUp := timedOut || clock.Sleep(c.broker.Limits.Stopping, LeaderPoll) != nil
+		wait.End()
+		if givesUp {
 			return errcode.New(errcode.NotLeader, "this node cannot reach a leader: retry, or try another node")
 		}
 		c.Meter.Keep(memoryBefore) // release the memory that the failed attempt has reserved

@@ -8,6 +8,7 @@ import (
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/partition"
 	"github.com/zue-log/zue/server/internal/cluster"
+	"github.com/zue-log/zue/server/internal/slow"
 )
 
 // downloads is the state of a request that may have to download records from tiered storage.
@@ -82,6 +83,7 @@ func (w *downloadWaiter) await(done <-chan struct{}, timeout time.Duration) erro
 	defer cancel()
 	m.Account.OnEviction(cancel)
 	defer m.Account.OnEviction(nil)
+	defer m.Timer.Begin(slow.Bucket).End()
 	select {
 	case <-done:
 	case <-time.After(timeout):

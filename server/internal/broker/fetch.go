@@ -10,6 +10,7 @@ import (
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/limit"
+	"github.com/zue-log/zue/server/internal/slow"
 	"github.com/zue-log/zue/storage"
 )
 
@@ -312,6 +313,7 @@ func (f *Fetch) awaitRecordsFairly(ctx context.Context, cancel context.CancelFun
 // awaitRecords waits until a partition has records that the fetch has not read. If gather is set, it first sleeps for
 // gatherTime to let records accumulate.
 func (f *Fetch) awaitRecords(ctx context.Context, gather bool) error {
+	defer f.caller.Meter.Timer.Begin(slow.Idle).End()
 	if gather {
 		if err := limit.Sleep(ctx, gatherTime); err != nil {
 			return err

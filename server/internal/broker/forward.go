@@ -7,11 +7,13 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"time"
 
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/server/internal/auth"
 	"github.com/zue-log/zue/server/internal/errcode"
+	"github.com/zue-log/zue/server/internal/slow"
 )
 
 // The argument and the result of an operation pass between the nodes as JSON. An argument with a binary form follows
@@ -32,6 +34,8 @@ type forwardedRequest struct {
 type forwardedResponse struct {
 	Result json.RawMessage `json:"result,omitempty"`
 	Error  *errcode.Error  `json:"error,omitempty"`
+	// Idle is how long the operation has waited on purpose, which does not make the client's request slow.
+	Idle time.Duration `json:"idle,omitempty"`
 }
 
 // forward runs an operation on another node, and waits for the result until ctx ends.
@@ -48,28 +52,36 @@ func (c *Caller) forward(ctx context.Context, node core.NodeID, name string, arg
 	limits := c.broker.Limits
 	queued, cancel := context.WithTimeout(limits.Stopping, limits.Timeouts.Frame)
 	defer cancel()
+	timer := &c.Meter.Timer
+	wait := timer.Begin(slow.Queue)
 	leave, err := limits.Enter(queued, limits.Forwarded, c.Meter.Owner())
+	wait.End()
 	if err != nil {
 		return err
 	}
 	defer leave()
+	wait = timer.Begin(slow.Leader)
 	encoded, err := c.broker.Cluster.Forward(ctx, node, request)
+	wait.End()
 	if err != nil {
 		return err
 	}
-	return decodeResult(encoded, result)
+	idle, err := decodeResult(encoded, result)
+	timer.LeaderWasIdle(idle)
+	return err
 }
 
-// decodeResult decodes the result of a forwarded operation, or returns its error.
-func decodeResult(encoded []byte, result any) error {
+// decodeResult decodes the result of a forwarded operation, or returns its error. idle is how long the operation has
+// waited on purpose.
+func decodeResult(encoded []byte, result any) (idle time.Duration, err error) {
 	var response forwardedResponse
 	if err := decodeResponse(encoded, &response); err != nil {
-		return err
+		return 0, err
 	}
 	if response.Error != nil {
-		return response.Error
+		return response.Idle, response.Error
 	}
-	return decodeResponse(response.Result, result)
+	return response.Idle, decodeResponse(response.Result, result)
 }
 
 // newRequest returns a request for forwarding an operation, which has the client's identity but no argument yet.
@@ -108,8 +120,13 @@ func (request forwardedRequest) encode(argument any) (encoded []byte, err error)
 
 // ServeForwarded runs an operation that another node has forwarded, and returns the encoded response.
 func (b *Broker) ServeForwarded(request []byte) []byte {
+	return b.serveForwarded(request, b.Limits.Slow)
+}
+
+// serveForwarded is like ServeForwarded, and times the request for a log unless that is nil.
+func (b *Broker) serveForwarded(request []byte, log *slow.Log) []byte {
 	var response forwardedResponse
-	result, err := b.runForwarded(request)
+	result, err := b.runForwarded(request, log, &response.Idle)
 	if err == nil {
 		response.Result, err = EncodeJSON(result)
 	}
@@ -118,14 +135,15 @@ func (b *Broker) ServeForwarded(request []byte) []byte {
 			len(response.Result))
 	}
 	if err != nil {
-		response = forwardedResponse{Error: errcode.Of(b.Error(err))}
+		response.Result, response.Error = nil, errcode.Of(b.Error(err))
 	}
-	encoded, _ := EncodeJSON(response) // it has only strings, and valid JSON
+	encoded, _ := EncodeJSON(response) // it has only strings, a number, and valid JSON
 	return encoded
 }
 
-// runForwarded decodes a forwarded request, and runs its operation with the permissions of the original client.
-func (b *Broker) runForwarded(encoded []byte) (result any, err error) {
+// runForwarded decodes a forwarded request, and runs its operation with the permissions of the original client. It
+// stores in idle how long the operation has waited on purpose.
+func (b *Broker) runForwarded(encoded []byte, log *slow.Log, idle *time.Duration) (result any, err error) {
 	defer func() {
 		if value := recover(); value != nil {
 			b.Limits.Survive(value, b.Logger, "another node")
@@ -162,6 +180,14 @@ func (b *Broker) runForwarded(encoded []byte) (result any, err error) {
 		forwardedFor: &request.Requester,
 	}
 	defer c.Meter.Close()
+	timer := &c.Meter.Timer
+	timer.SetSender(log, &request.Requester)
+	timer.Start()
+	timer.SetType("forwarded", op.Name)
+	defer func() {
+		*idle = timer.IdleTime()
+		timer.Finish()
+	}()
 	c.refreshPermissions()
 	if c.Err != nil {
 		return nil, c.Err
@@ -226,10 +252,11 @@ func (b *Broker) ForwardAppend(d Deferred, argument, result any) error {
 	}
 	var response []byte
 	if b.Node.Term() != 0 || b.Cluster.Alone() {
-		response = b.ServeForwarded(request)
+		response = b.serveForwarded(request, nil) // the client's own request is timed
 	} else if response, err = b.Cluster.Forward(b.Limits.Aborted, b.Cluster.Leader(), request); err != nil {
 		b.Outages.NoteFailure(errcode.Of(err))
 		return err
 	}
-	return b.Error(decodeResult(response, result))
+	_, err = decodeResult(response, result)
+	return b.Error(err)
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/limit"
 	"github.com/zue-log/zue/server/internal/outage"
+	"github.com/zue-log/zue/server/internal/slow"
 )
 
 // docs/internals/operations.md has the design of the table of operations.
@@ -38,6 +39,14 @@ type Operation struct {
 func Handle[A, R any](b *Broker, op api.Op[A, R], handler func(*Caller, A) (R, error)) {
 	if b.operations[op.Name] != nil {
 		panic("two handlers for the operation " + op.Name)
+	}
+	if op.OnLeader && !api.Spec(op).Public() {
+		// Internal operations are the part of a request that needs the leader's log.
+		untimed := handler
+		handler = func(c *Caller, a A) (R, error) {
+			defer c.Meter.Timer.Begin(slow.Commit).End()
+			return untimed(c, a)
+		}
 	}
 	operation := &Operation{
 		Spec:     api.Spec(op),

@@ -86,6 +86,7 @@ func (r *resolver) resolve(p *PartitionRef) (uint32, error) {
 	c := r.caller
 	if !p.hasName && !p.byID {
 		// The client has given the number itself.
+		c.Meter.Timer.NotePartition(p.number)
 		return p.number, c.checkNumber(r.permission, p.number)
 	}
 	// Look up and authorize the topic only if it differs from that of the previous partition.
@@ -95,6 +96,7 @@ func (r *resolver) resolve(p *PartitionRef) (uint32, error) {
 			return p.number, err
 		}
 		r.topic, r.key = t, key
+		c.Meter.Timer.NoteTopic(t.Name)
 	}
 	p.topic = r.topic.Name
 	p.hasName = true
@@ -173,6 +175,7 @@ func (c *Caller) ResolveOnLeader(permission api.Permission, p *PartitionRef) (ui
 	if err := c.CheckLeader(); err != nil {
 		return 0, err
 	}
+	defer TimeReadIndex(c).End()
 	if _, err := c.broker.ReadIndex(c.broker.Limits.Aborted); err != nil {
 		return 0, err
 	}

@@ -8,6 +8,7 @@ import (
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/server/internal/auth"
+	"github.com/zue-log/zue/server/internal/slow"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 )
@@ -135,7 +136,9 @@ func (c *Caller) Await(ctx context.Context, timeout time.Duration, positions []c
 	defer unregister()
 	// Until Resume, the memory budget may end the request to reclaim its memory.
 	m.Account.AwaitClient(endRequest)
+	wait := m.Timer.Begin(slow.Idle)
 	_ = c.broker.Catalog.Wait(waitCtx, positions...) // it fails only when waitCtx ends
+	wait.End()
 	m.Account.Resume(0)
 	c.refreshPermissions()
 	return requestCtx.Err() == nil && !m.Gone()

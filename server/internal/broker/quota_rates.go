@@ -11,6 +11,7 @@ import (
 	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/limit"
 	"github.com/zue-log/zue/server/internal/quota"
+	"github.com/zue-log/zue/server/internal/slow"
 	"github.com/zue-log/zue/storage/batch"
 )
 
@@ -71,6 +72,7 @@ func (c *Caller) Pause(d time.Duration) error {
 	if err := c.Meter.BeforeWait(); err != nil {
 		return err
 	}
+	defer c.Meter.Timer.Begin(slow.Quota).End()
 	memory := c.Meter.Account
 	ctx, cancel := context.WithCancelCause(c.broker.Limits.Stopping)
 	defer cancel(nil)

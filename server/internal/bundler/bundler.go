@@ -99,6 +99,7 @@ type Request struct {
 	batches []Batch // the upload replaces each body with its stub
 	pending int     // number of batches whose upload has no result yet
 	err     error
+	endedAt time.Time
 
 	// The mutex always guards these.
 	held     int  // number of batches that an upload may still read
@@ -111,6 +112,9 @@ func (r *Request) Done() <-chan struct{} { return r.done }
 
 // Err returns the error of an upload, or nil. Done must have been closed.
 func (r *Request) Err() error { return r.err }
+
+// EndedAt returns when the last upload has ended. Done must have been closed.
+func (r *Request) EndedAt() time.Time { return r.endedAt }
 
 // Stub returns the encoded stub of the batch with this index. Err must have returned nil.
 func (r *Request) Stub(index int) []byte { return r.batches[index].Body }

@@ -58,7 +58,7 @@ func (b *Bundler) seal(due *bundle) *upload {
 		m.request.hasBegun = true
 		if now.After(m.request.deadline) {
 			m.Body = nil
-			m.request.finishBatch(context.DeadlineExceeded)
+			m.request.finishBatch(context.DeadlineExceeded, b.opts.Scheduler.Now())
 			b.releaseBatch(m.request)
 			continue
 		}
@@ -139,20 +139,22 @@ func (b *Bundler) finish(u *upload, id batch.BundleID, err error) {
 		b.stats.Bundles++
 		b.stats.Bytes += uint64(u.bytes)
 	}
+	now := b.opts.Scheduler.Now()
 	stub := batch.Stub{Bundle: id, BundleSize: uint32(u.bytes)}
 	for _, m := range u.members {
 		stub.Position += stub.Length
 		stub.Length, stub.Checksum = uint32(len(m.Body)), m.Checksum
 		m.Body = stub.AppendTo(make([]byte, 0, batch.StubSize), m.Body)
-		m.request.finishBatch(err)
+		m.request.finishBatch(err, now)
 	}
 }
 
 // finishBatch records the result for one batch, and completes the request if that was its last one.
-func (r *Request) finishBatch(err error) {
+func (r *Request) finishBatch(err error, now time.Time) {
 	r.err = cmp.Or(r.err, err)
 	r.pending--
 	if r.pending == 0 {
+		r.endedAt = now
 		close(r.done)
 	}
 }

@@ -21,6 +21,7 @@ import (
 	"github.com/zue-log/zue/server/internal/auth"
 	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/limit"
+	"github.com/zue-log/zue/server/internal/slow"
 )
 
 const (
@@ -85,6 +86,7 @@ func newConn(s *Server, socket net.Conn) *Conn {
 	c.Meter.BeforeWait = c.Pause
 	c.responses.quotaOwner = c.Meter.Owner()
 	c.Meter.Client = socket.RemoteAddr()
+	c.Meter.Timer.SetSender(s.Limits.Slow, (*Sender)(c))
 	c.Meter.Gone = func() bool { return transport.PeerClosed(socket) }
 	return c
 }
@@ -265,7 +267,9 @@ func (c *Conn) receive(b []byte) (int, error) {
 		}
 		// Until Resume, the memory budget may close the connection if the client stalls while others need its memory.
 		c.Meter.Account.AwaitClient(c.hangUp)
+		wait := c.Meter.Timer.Begin(slow.Client)
 		n, err := c.stream.Read(b)
+		wait.End()
 		c.Meter.Account.Resume(n)
 		c.info.bytesIn.Add(int64(n))
 		if n > 0 || !c.Stopped(err) {

@@ -7,6 +7,7 @@ import (
 	"sync"
 
 	"github.com/zue-log/zue/server/internal/limit"
+	"github.com/zue-log/zue/server/internal/slow"
 )
 
 // Response is the deferred response to an append. The connection keeps reading requests while the append is in flight.
@@ -23,6 +24,7 @@ type Slot struct {
 	next     *Slot
 	size     int
 	complete bool
+	timing   slotTiming
 }
 
 // responseQueue holds the responses to a connection's in-flight appends, in request order. The goroutine that completes
@@ -118,23 +120,25 @@ func (c *Conn) Defer(s *Slot, a Response, size int) (alone bool) {
 func (s *Slot) Complete() {
 	c := s.conn
 	q := &c.responses
+	now := c.server.Limits.Slow.Now()
 	q.mu.Lock()
 	s.complete = true
+	s.timing.completedAt = now
 	becomesWriter := q.first == s && !q.writing // otherwise another goroutine writes it after the earlier responses
 	if becomesWriter {
 		q.writing = true
 	}
 	q.mu.Unlock()
 	if becomesWriter {
-		c.writeCompleted()
+		c.writeCompleted(now)
 	}
 }
 
 // writeCompleted writes the queued responses up to the first incomplete one. The caller has set c.responses.writing.
-func (c *Conn) writeCompleted() {
+func (c *Conn) writeCompleted(now slow.Instant) {
 	b := buffers.Get().(*[]byte)
 	for {
-		*b = c.encodeCompleted((*b)[:0])
+		*b = c.encodeCompleted((*b)[:0], now)
 		if len(*b) == 0 {
 			break
 		}
@@ -154,7 +158,7 @@ func (c *Conn) writeCompleted() {
 
 // encodeCompleted dequeues completed responses, and encodes them into the empty buffer out. If there are none, it
 // clears c.responses.writing, so that another goroutine can become the writer.
-func (c *Conn) encodeCompleted(out []byte) []byte {
+func (c *Conn) encodeCompleted(out []byte, now slow.Instant) []byte {
 	q := &c.responses
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -163,6 +167,7 @@ func (c *Conn) encodeCompleted(out []byte) []byte {
 		q.first = s.next
 		q.inFlightBytes -= s.size
 		q.count--
+		s.timing.finish(now)
 		out = s.response.AppendTo(out)
 	}
 	if q.first == nil {
@@ -212,7 +217,7 @@ func (c *Conn) writeToSlowClient(rest []byte) {
 		q.mu.Lock()
 		q.clientIsSlow = false
 		q.mu.Unlock()
-		c.writeCompleted()
+		c.writeCompleted(limits.Slow.Now())
 	})
 }
 
@@ -255,8 +260,10 @@ func (c *Conn) awaitWindow(windowBytes int) (waited bool) {
 			q.progress = make(chan struct{}, 1)
 		}
 		q.mu.Unlock()
+		wait := c.Meter.Timer.Begin(slow.Queue)
 		select {
 		case <-q.progress:
+			wait.End()
 		case <-c.server.Limits.Aborted.Done():
 			_ = q.fail(errors.New("the server has stopped")) // another goroutine may still be writing responses
 			return true

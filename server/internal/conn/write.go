@@ -14,6 +14,7 @@ import (
 
 	"github.com/zue-log/zue/net/transport"
 	"github.com/zue-log/zue/server/internal/limit"
+	"github.com/zue-log/zue/server/internal/slow"
 	"github.com/zue-log/zue/storage/batch"
 )
 
@@ -158,6 +159,7 @@ func SendZeros(c *Conn, n int64) (err error) {
 // SendFile sends n bytes of a file after Out, from its current position. The kernel copies them from its cache to the
 // connection. If the disk cannot read them, the client gets zeros, and unreadable is true.
 func (c *Conn) SendFile(f *os.File, n int64) (unreadable bool, err error) {
+	defer c.Meter.Timer.Begin(slow.Client).End()
 	err = c.Flush()
 	for n > 0 && err == nil {
 		var sent int64
@@ -236,6 +238,7 @@ func (c *Conn) write() error {
 		// Do not hold a large pooled buffer while blocked: keep only a copy of its contents.
 		c.parkBuffer()
 	}
+	defer c.Meter.Timer.Begin(slow.Client).End()
 	return c.writeBlocking(c.Meter.Account, interleave(c.Out, written, c.largeSlices))
 }
 

@@ -33,6 +33,7 @@ import (
 	"github.com/zue-log/zue/server/internal/groups"
 	"github.com/zue-log/zue/server/internal/limit"
 	"github.com/zue-log/zue/server/internal/share"
+	"github.com/zue-log/zue/server/internal/slow"
 	"github.com/zue-log/zue/server/internal/txn"
 )
 
@@ -191,6 +192,8 @@ func (c *Coordinator) read(
 	if err := caller.CheckGroup(permission, group); err != nil {
 		return err
 	}
+	caller.Meter.Timer.NoteGroup(group)
+	defer broker.TimeReadIndex(caller).End()
 	return c.groupError(c.runner.Read(c.limits.Stopping, fn))
 }
 
@@ -204,6 +207,8 @@ func (c *Coordinator) write(
 	if err := caller.CheckGroup(permission, group); err != nil {
 		return err
 	}
+	caller.Meter.Timer.NoteGroup(group)
+	defer caller.Meter.Timer.Begin(slow.Commit).End()
 	var refused error
 	err := c.runner.Write(c.limits.Aborted, func(m *txn.Machine, now time.Time) (change statelog.Change, _ error) {
 		change, refused = fn(m, now)

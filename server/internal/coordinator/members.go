@@ -13,6 +13,7 @@ import (
 	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/groups"
 	"github.com/zue-log/zue/server/internal/limit"
+	"github.com/zue-log/zue/server/internal/slow"
 	"github.com/zue-log/zue/server/internal/txn"
 )
 
@@ -39,6 +40,7 @@ func begin[T any](
 		p.done <- err
 		return p
 	}
+	caller.Meter.Timer.NoteGroup(group)
 	// The request may visit all members while other groups wait, so take one of the user's slots for slow requests.
 	leave, err := caller.Meter.EnterScan()
 	if err != nil {
@@ -63,6 +65,7 @@ func begin[T any](
 func (p *Pending[T]) Wait(caller *broker.Caller) (none T, err error) {
 	ctx, cancel := caller.Meter.Watch(p.coordinator.broker.Limits.Stopping)
 	defer cancel()
+	defer caller.Meter.Timer.Begin(slow.Idle).End() // for the other members
 	err = p.coordinator.scheduler.Await(ctx, p.done)
 	if err != nil && err == ctx.Err() { // p.value may still be written, so do not read it
 		return none, errcode.NotCoordinator

@@ -15,6 +15,7 @@ import (
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/share"
+	"github.com/zue-log/zue/server/internal/slow"
 	"github.com/zue-log/zue/server/internal/txn"
 )
 
@@ -177,6 +178,7 @@ func (c *Coordinator) beginShareRequest(caller *broker.Caller, group string) err
 // can put any record that it receives into that topic, by rejecting the record or just by letting its lock expire.
 // A reset or a redrive needs the same permissions, because jobs that fail again get another dead letter.
 func (c *Coordinator) checkWorker(caller *broker.Caller, group string) error {
+	caller.Meter.Timer.NoteGroup(group)
 	if err := caller.CheckGroup(api.PermissionRead, group); err != nil || caller.Administrator() {
 		return err
 	}
@@ -287,7 +289,9 @@ func (f *shareFetch) ackAndAcquire() (a share.Acquisition, err error) {
 	})
 	if committed != nil {
 		// No deadline is needed: each append and each read index completes within the node's own timeout.
+		wait := f.caller.Meter.Timer.Begin(slow.Commit)
 		err = c.scheduler.Await(context.Background(), committed)
+		wait.End()
 	}
 	if err != nil {
 		f.unlockUndelivered(a.Deliveries)
@@ -440,6 +444,7 @@ func (f *shareFetch) initPartitions(missing []int, settings *share.Settings) err
 func (f *shareFetch) commitStartOffsets(topic broker.Topic, positions []share.Position) error {
 	c := f.coordinator
 	var refused error
+	defer f.caller.Meter.Timer.Begin(slow.Commit).End()
 	err := c.runner.Write(c.limits.Aborted, func(m *txn.Machine, now time.Time) (change statelog.Change, _ error) {
 		groupDeleted := f.MustExist && !m.Shares.Has(f.Group)
 		if groupDeleted || (f.requireTopicState && !m.Shares.Reads(f.Group, topic.Partitions)) {

@@ -16,6 +16,7 @@ import (
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/share"
+	"github.com/zue-log/zue/server/internal/slow"
 	"github.com/zue-log/zue/server/internal/txn"
 	"github.com/zue-log/zue/storage/batch"
 )
@@ -327,6 +328,7 @@ func (c *Coordinator) acknowledge(caller *broker.Caller, a Acknowledgement) (res
 		defer allowDeletions()
 	}
 	var refused error
+	defer caller.Meter.Timer.Begin(slow.Commit).End()
 	err = c.runner.Write(c.limits.Aborted, func(m *txn.Machine, now time.Time) (change statelog.Change, _ error) {
 		if slices.ContainsFunc(r.Appends, func(b *statelog.Batch) bool { return c.deleted(b.Partition) }) {
 			refused = errcode.New(errcode.UnknownTopic, "a topic of the appends was deleted")

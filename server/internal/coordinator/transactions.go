@@ -15,6 +15,7 @@ import (
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/groups"
+	"github.com/zue-log/zue/server/internal/slow"
 	"github.com/zue-log/zue/server/internal/txn"
 	"github.com/zue-log/zue/storage/batch"
 )
@@ -104,6 +105,7 @@ func (c *Coordinator) end(caller *broker.Caller, r *txn.Request, outcome txn.Sta
 		}
 		return change, err
 	}
+	defer caller.Meter.Timer.Begin(slow.Commit).End()
 	err := c.runner.Force(c.limits.Aborted, makeChange)
 	if errors.Is(err, txn.ErrNeedsProducerID) {
 		// The transactional id is new, or needs to replace its producer id. Allocate one, and try again.
@@ -152,6 +154,7 @@ func (c *Coordinator) AddPartitions(
 	if cmp.Or(refused...) != nil {
 		return refused, nil
 	}
+	defer caller.Meter.Timer.Begin(slow.Commit).End()
 	err = c.runner.Write(c.limits.Aborted, func(m *txn.Machine, now time.Time) (statelog.Change, error) {
 		return m.Add(now, r, numbers, partitionsOnly)
 	})
@@ -222,7 +225,9 @@ func (c *Coordinator) Append(caller *broker.Caller, t broker.Transaction, a *bro
 	}
 	var missing []uint32
 	if refused == nil && len(batches) > 0 {
+		wait := caller.Meter.Timer.Begin(slow.Commit)
 		missing, refused = c.verifyProduce(r, partitions)
+		wait.End()
 	}
 	// missing lists the partitions that are not in the transaction, in the same order as the batches.
 	for _, b := range batches {

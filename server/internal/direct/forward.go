@@ -10,6 +10,7 @@ import (
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/errcode"
+	"github.com/zue-log/zue/server/internal/slow"
 	"github.com/zue-log/zue/storage/batch"
 )
 
@@ -40,6 +41,7 @@ func (w *Writer) forwardQueue() {
 			// A leader of an earlier release refuses a second stub for a partition.
 			mayRepeat := w.service.broker.Catalog.Level() >= catalog.SafeDefaultsLevel
 			group = queue[:countCombinable(queue, mayRepeat)]
+			w.service.reportUploads(group)
 			w.service.forwardStubs(group)
 		}
 		failure = cmp.Or(failure, retriedError(group))
@@ -67,7 +69,7 @@ func (w *Writer) awaitUpload(r *request) bool {
 	if r.upload == nil || r.isUploaded() { // the bucket is not to blame if the deadline has passed in the queue
 		return r.upload != nil
 	}
-	ctx, cancel := context.WithDeadline(w.service.broker.Limits.Aborted, r.deadline)
+	ctx, cancel := context.WithDeadline(w.service.broker.Limits.Aborted, r.timing.deadline)
 	defer cancel()
 	failure := errBucketSlow
 	select {
@@ -150,6 +152,17 @@ func retriedError(requests []*request) (failure error) {
 	return failure
 }
 
+// reportUploads tells the timers of uploaded requests since when they have been waiting for the commit of their stubs.
+func (s *Service) reportUploads(requests []*request) {
+	next := slow.Leader
+	if s.node.Term() != 0 {
+		next = slow.Commit
+	}
+	for _, r := range requests {
+		r.timing.uploaded(r.upload.EndedAt(), next)
+	}
+}
+
 // forwardStubs asks the leader to append the stubs of uploaded requests, and stores the results in their batches.
 func (s *Service) forwardStubs(requests []*request) {
 	var batches []*broker.Batch
@@ -183,7 +196,7 @@ func (s *Service) forwardStubs(requests []*request) {
 // askLeader runs appendStubs on the leader, which may be this node, for the client of a request. It does not take one
 // of the user's slots for forwarded requests, because a connection has only one such request at a time.
 func (s *Service) askLeader(r *request, stubs []forwardedStub) (results []stubResult, err error) {
-	ctx, cancel := context.WithDeadline(s.broker.Limits.Aborted, r.deadline)
+	ctx, cancel := context.WithDeadline(s.broker.Limits.Aborted, r.timing.deadline)
 	defer cancel()
 	weight := int64(max(len(stubs), minStubsPerForward))
 	if s.stubsAtLeader.Acquire(ctx, weight) != nil {
@@ -191,7 +204,7 @@ func (s *Service) askLeader(r *request, stubs []forwardedStub) (results []stubRe
 		return nil, broker.ErrLeaderSlow
 	}
 	defer s.stubsAtLeader.Release(weight)
-	a := stubAppend{Process: s.process, Sender: r.sender, TimeLeft: time.Until(r.deadline), Stubs: stubs}
+	a := stubAppend{Process: s.process, Sender: r.sender, TimeLeft: time.Until(r.timing.deadline), Stubs: stubs}
 	if err := s.broker.ForwardAppend(r.from, a, &results); err != nil {
 		return nil, err
 	}

@@ -11,6 +11,7 @@ import (
 	"github.com/zue-log/zue/server/internal/bundler"
 	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/outage"
+	"github.com/zue-log/zue/server/internal/slow"
 	"github.com/zue-log/zue/storage/batch"
 )
 
@@ -24,6 +25,8 @@ const (
 	BatchMemory   = 768
 	// usualMemory is reserved for that state before a large request is read, and its batches can be counted.
 	usualMemory = 32 << 10
+	// BundlingTime is the longest time that a batch waits on purpose for others to share its upload.
+	BundlingTime = bundler.Period
 )
 
 var (
@@ -85,11 +88,21 @@ type request struct {
 	settings []uint32         // for each of them, the checksum of the topic's settings before it was validated
 	upload   *bundler.Request // nil if the request has failed before it was queued
 	memory   bundler.Memory   // for the request's state; the upload has the memory of the batches
-	deadline time.Time
+	timing   requestTiming
 	from     broker.Deferred // names the client
 	sender   stubSender
 	producer [2]int64 // the id and the epoch
 }
+
+// requestTiming has the deadline of a request, and the function that passes the end of its upload to its timer.
+type requestTiming struct {
+	deadline time.Time
+	uploaded Uploaded
+}
+
+// Uploaded is called at most once for a request, before its Done. It gets the time at which the batches reached the
+// bucket, and what they have waited for since.
+type Uploaded func(time.Time, slow.Phase)
 
 // NewWriter returns the writer for a connection. hangUp must close the connection, and is called from another
 // goroutine after a failure, because the client's retry must not be overtaken by the requests that it has sent since.
@@ -118,6 +131,7 @@ func (w *Writer) reserve(c *broker.Caller, n int) (err error) {
 	}
 	ctx, cancel := context.WithTimeout(limits.Stopping, wait)
 	defer cancel()
+	defer c.Meter.Timer.Begin(slow.Bucket).End() // only uploads free this memory
 	if w.memory, err = w.service.bundler.Reserve(ctx, c.Meter.Owner(), n); err != nil {
 		w.service.broker.Outages.NoteFailure(errNoMemory)
 		return errNoMemory
@@ -142,8 +156,10 @@ func (w *Writer) EndRequest() {
 // unless a batch is transactional. The results are known when the batches are in the bucket, and their stubs are
 // committed.
 // After an error, which the batches get too, the protocol must read no more requests.
-func (w *Writer) Append(c *broker.Caller, clientID string, t *broker.Transaction, a *broker.Append) error {
-	r := &request{Append: a, sender: stubSender{User: c.Sender()}}
+func (w *Writer) Append(
+	c *broker.Caller, clientID string, t *broker.Transaction, a *broker.Append, uploaded Uploaded,
+) error {
+	r := &request{Append: a, sender: stubSender{User: c.Sender()}, timing: requestTiming{uploaded: uploaded}}
 	if t != nil {
 		r.sender.Transactional, r.sender.Transaction = true, *t
 	}
@@ -280,8 +296,8 @@ func (w *Writer) upload(c *broker.Caller, r *request, batches []bundler.Batch, e
 		r.fail(err)
 		return
 	}
-	r.deadline = time.Now().Add(w.service.broker.Limits.Timeouts.Direct - w.waited)
-	r.upload = w.service.bundler.Add(batches, w.memory, r.deadline)
+	r.timing.deadline = time.Now().Add(w.service.broker.Limits.Timeouts.Direct - w.waited)
+	r.upload = w.service.bundler.Add(batches, w.memory, r.timing.deadline)
 	w.memory = bundler.Memory{}
 }
 

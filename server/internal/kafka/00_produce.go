@@ -16,6 +16,7 @@ import (
 	"github.com/zue-log/zue/server/internal/conn"
 	"github.com/zue-log/zue/server/internal/direct"
 	"github.com/zue-log/zue/server/internal/errcode"
+	"github.com/zue-log/zue/server/internal/slow"
 	"github.com/zue-log/zue/storage/batch"
 )
 
@@ -117,12 +118,13 @@ func produce(s *session, request kmsg.Request) error {
 
 	s.growReadBuffer()
 	var directErr error
-	if len(toBucket) > 0 || s.direct.IsWaiting() {
+	waitsForBucket := len(toBucket) > 0 || s.direct.IsWaiting()
+	if waitsForBucket {
 		appendReq.Done = afterSecondCall(inFlight.slot.Complete)
 		directErr = s.appendDirect(transaction, &broker.Append{
 			Kind: broker.Produce, Batches: toBucket, Done: appendReq.Done,
 			ResponseBytes: len(ordinary)*direct.BatchMemory + appendReq.ResponseBytes,
-		})
+		}, inFlight.slot.BeginPhase)
 	}
 	switch {
 	case len(toBucket) > 0 && len(ordinary) == 0:
@@ -132,6 +134,11 @@ func produce(s *session, request kmsg.Request) error {
 	default:
 		s.caller.Append(appendReq)
 	}
+	if waitsForBucket {
+		s.Meter.Timer.Allow(direct.BundlingTime)
+		s.Meter.Timer.Begin(slow.Bucket)
+	}
+	conn.TimeDeferred(s.Conn)
 	return cmp.Or(directErr, s.WriteError())
 }
 
@@ -146,11 +153,11 @@ func (s *session) checkNothingRefused() error {
 }
 
 // appendDirect starts the append of a request's batches for direct topics.
-func (s *session) appendDirect(t *broker.Transaction, a *broker.Append) error {
+func (s *session) appendDirect(t *broker.Transaction, a *broker.Append, uploaded direct.Uploaded) error {
 	if s.direct == nil {
 		s.direct = s.options.Direct.NewWriter(s.HangUp)
 	}
-	return s.direct.Append(&s.caller, s.clientID, t, a)
+	return s.direct.Append(&s.caller, s.clientID, t, a, uploaded)
 }
 
 // afterSecondCall returns a function that calls done when it is called for the second time, from any goroutine.

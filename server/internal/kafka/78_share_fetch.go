@@ -13,6 +13,7 @@ import (
 	"github.com/zue-log/zue/server/internal/coordinator"
 	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/limit"
+	"github.com/zue-log/zue/server/internal/slow"
 )
 
 // ShareFetch acknowledges records of a share group, and locks and returns further ones (KIP-932). Required permission:
@@ -82,6 +83,7 @@ func shareFetch(s *session, r *kmsg.ShareFetchRequest, resp *kmsg.ShareFetchResp
 	}
 	// Delay a response that has only errors, because some clients retry without a backoff. A shutdown ends the delay.
 	if err != nil || hasErrorsButNoRecords(f.Partitions) {
+		defer s.Meter.Timer.Begin(slow.Idle).End()
 		_ = limit.Sleep(s.Limits().Stopping, min(f.Wait, shareErrorPause))
 	}
 	return nil

@@ -126,6 +126,9 @@ func (s *session) run() {
 		} else if err = s.awaitRequest(); err == nil {
 			err = s.handle()
 		}
+		if err != nil || !s.longPoll.pending() {
+			s.Meter.Timer.Finish()
+		}
 		if err == nil {
 			err = s.prepareWait()
 		}
@@ -165,7 +168,7 @@ func (s *session) prepareWait() error {
 // handle reads, decodes and dispatches one request, whose length prefix must already be in s.unread.
 func (s *session) handle() error {
 	// Let other connections run first if this one has been busy for long.
-	s.Meter.TakeTimeSlice()
+	s.Meter.StartRequest()
 	if err := s.readFrame(); err != nil {
 		return err
 	}
@@ -191,6 +194,7 @@ func (s *session) handle() error {
 	if err != nil {
 		return &violation{fmt.Errorf("%s, version %d: %w", key.Name(), version, err)}
 	}
+	s.Meter.Timer.SetType("kafka", key.Name())
 	if !reqType.pipelined {
 		// Wait for earlier Produce requests, so that responses stay in order and reads see earlier appends.
 		if err := s.AwaitResponses(); err != nil {

@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sync/semaphore"
 
 	"github.com/zue-log/zue/server/internal/errcode"
+	"github.com/zue-log/zue/server/internal/slow"
 )
 
 const (
@@ -104,6 +105,9 @@ type Limits struct {
 	Forwarded       *Semaphore // requests that this node passes to the leader
 	Conversions     *Workers   // keys and values that are being decoded or encoded with their schemas
 	Created         *Rate      // partitions that a user may create per second
+
+	// Slow times the requests, which includes their waits for these limits. With nil, they are not timed.
+	Slow *slow.Log
 
 	// Stopping ends when the server begins to shut down, which interrupts optional waits such as long polls. Aborted
 	// ends when the server gives up on the remaining requests. Stop and Abort cancel these contexts.

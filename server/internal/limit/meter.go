@@ -6,6 +6,8 @@ import (
 	"runtime"
 	"sync/atomic"
 	"time"
+
+	"github.com/zue-log/zue/server/internal/slow"
 )
 
 const (
@@ -50,11 +52,13 @@ type Meter struct {
 	HungUp       atomic.Bool // the server has closed the connection
 	// ExtendAuth postpones the expiry of the client's token by the time that a request has waited for its byte rate.
 	ExtendAuth func(time.Duration)
+	// Timer finds out for what the current request waits.
+	Timer slow.Timer
 
 	limits       *Limits
 	requestBytes int           // bytes reserved for the current request
 	batchBytes   int           // bytes for a decompressed batch
-	timeSliceEnd time.Duration // since Limits.Started
+	timeSliceEnd time.Duration // a reading of Meter.now
 
 	sessionBytes int    // reserved for the connection's fetch session
 	sessionOwner string // the user or client address that the fetch session is charged to
@@ -103,6 +107,7 @@ func (m *Meter) Acquire(n int) error {
 	}
 	ctx, cancel := context.WithTimeout(m.limits.Stopping, m.limits.Timeouts.Frame)
 	defer cancel()
+	defer m.Timer.Begin(slow.Queue).End()
 	return m.Account.Take(ctx, int64(n))
 }
 
@@ -218,7 +223,25 @@ func (m *Meter) enter(slots *Semaphore) (leave func(), err error) {
 	defer cancel()
 	m.Account.OnEviction(cancel)
 	defer m.Account.OnEviction(nil)
+	defer m.Timer.Begin(slow.Queue).End()
 	return m.limits.Enter(ctx, slots, m.Account.owner)
+}
+
+// StartRequest starts the timer of a request, and is otherwise like [Meter.TakeTimeSlice]. Both share one reading of the
+// clock.
+func (m *Meter) StartRequest() {
+	m.Timer.Start()
+	if now := time.Duration(m.Timer.LastReading()); now == 0 || now >= m.timeSliceEnd {
+		m.TakeTimeSlice()
+	}
+}
+
+// now reads the clock of the requests' timers, if there is one.
+func (m *Meter) now() time.Duration {
+	if log := m.limits.Slow; log != nil {
+		return time.Duration(log.Now())
+	}
+	return time.Since(m.limits.Started)
 }
 
 // TakeTimeSlice lets other goroutines run first, if the connection's time slice is over. Go's scheduler gives each
@@ -230,12 +253,13 @@ func (m *Meter) TakeTimeSlice() {
 	}
 	// Send the buffered responses before yielding.
 	_ = m.BeforeWait() // the connection's next write fails, too
+	defer m.Timer.Begin(slow.Queue).End()
 	// The semaphore limits how many of one user's connections wait in Go's run queue at a time.
 	if leave, err := l.TimeSlices.Enter(l.Aborted, m.Account.owner); err == nil {
 		runtime.Gosched()
 		leave()
 	}
-	m.timeSliceEnd = time.Since(l.Started) + timeSlice
+	m.timeSliceEnd = m.now() + timeSlice
 }
 
 // Yield lets other connections run in the middle of a long request, if this one's time slice is over. It does nothing
@@ -253,19 +277,19 @@ func (m *Meter) Yield() {
 }
 
 // inTimeSlice reports whether the connection may keep running without yielding the processor.
-func (m *Meter) inTimeSlice() bool { return time.Since(m.limits.Started) < m.timeSliceEnd }
+func (m *Meter) inTimeSlice() bool { return m.now() < m.timeSliceEnd }
 
 // PauseTimeSlice returns how much longer the connection may run before it must yield the processor. Call it before
 // waiting for the client, and pass the result to [Meter.ResumeTimeSlice] afterwards, so that the wait does not count.
 // Otherwise a client that awaits each response would have to yield before each request.
 func (m *Meter) PauseTimeSlice() (left time.Duration) {
-	return m.timeSliceEnd - time.Since(m.limits.Started)
+	return m.timeSliceEnd - m.now()
 }
 
 // ResumeTimeSlice lets the connection run for the remaining time, a result of [Meter.PauseTimeSlice], before it must
 // yield the processor to other connections.
 func (m *Meter) ResumeTimeSlice(remaining time.Duration) {
-	m.timeSliceEnd = time.Since(m.limits.Started) + remaining
+	m.timeSliceEnd = m.now() + remaining
 }
 
 // ShownMemory is the approximate memory, in bytes, for an item of a list in a response, such as a topic or a partition.

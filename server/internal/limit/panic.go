@@ -28,7 +28,7 @@ const (
 	// forwardedRoot names the handler for requests that another node has forwarded. After a panic in a request,
 	// [Limits.Survive] ends the process if any function on the stack could have left shared state half updated. It
 	// ignores the callers of this handler, because they only deliver the request.
-	forwardedRoot = module + "server/internal/broker.(*Broker).ServeForwarded"
+	forwardedRoot = module + "server/internal/broker.(*Broker).serveForwarded"
 )
 
 // Survive logs and counts a panic in the handling of a request. If shared state may be inconsistent, it panics again,

@@ -102,6 +102,7 @@ func (s *session) addRecord(partition uint32, key, value []byte, size int) error
 	atUnreservedLimit := s.reservedInputBytes == 0 && s.records.Len() == maxUnreservedRecords
 	if !s.records.Fits(partition, size) || atUnreservedLimit {
 		s.submitRecords(moreInputFollows)
+		s.Meter.Timer.Start()
 	}
 	// Send pending responses first. The write can block on a slow client, and should not hold a buffer of records then.
 	if err := s.Flush(); err != nil {
@@ -121,13 +122,14 @@ func (s *session) submitRecords(input inputState) {
 	// These two hints help the node to decide how long to wait for more records before it writes.
 	p.append.Last = input == noMoreInput
 	p.append.Alone = noOtherInFlight
+	s.Meter.Timer.SetType(protocolName, singleAppendName)
+	s.Meter.Timer.SetCount(p.singleRequests)
 	s.caller.AppendBuffered(&s.records, &p.append)
+	conn.TimeDeferred(s.Conn)
 }
 
 // handleBatchAppend starts appending the batches of a request atomically.
 func (s *session) handleBatchAppend(m wire.BatchAppendRequest) error {
-	// Earlier single-record requests may still be buffered, and must be appended first.
-	s.submitRecords(moreInputFollows)
 	size := 0
 	for i := range m.Batches {
 		size += len(m.Batches[i].Body) + broker.AppendOverhead
@@ -136,13 +138,12 @@ func (s *session) handleBatchAppend(m wire.BatchAppendRequest) error {
 	p.append.Last, p.append.Alone = s.dec.Buffered() == 0, alone
 	p.append.Batches = broker.BatchesOf(p.batches[:0], m)
 	s.caller.Append(&p.append)
+	conn.TimeDeferred(s.Conn)
 	return nil
 }
 
 // handleImport starts appending the batches of an import request atomically. They keep the offsets of their source.
 func (s *session) handleImport(m wire.ImportRequest) error {
-	// Keep the order: first submit the records of earlier requests, then take a place in the queue of responses.
-	s.submitRecords(moreInputFollows)
 	p, _ := s.deferResponse(m.Size() + len(m.Batches)*broker.AppendOverhead)
 	p.append.Kind = broker.Import
 	p.append.Batches = make([]broker.Batch, len(m.Batches))
@@ -157,6 +158,7 @@ func (s *session) handleImport(m wire.ImportRequest) error {
 		}
 	}
 	s.caller.Append(&p.append)
+	conn.TimeDeferred(s.Conn)
 	return nil
 }
 

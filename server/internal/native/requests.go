@@ -54,6 +54,21 @@ var requests = [256]request{
 	wire.TypePeerHello:              {beforeAuth, (*session).refusePeer},
 }
 
+// requestNames has the name of each frame type in the metrics and in the log of slow requests.
+var requestNames = func() (names [len(requests)]string) {
+	for t, r := range requests {
+		names[t] = "other"
+		if r.serve != nil {
+			names[t] = strings.TrimSuffix(wire.Type(t).String(), "_request")
+		}
+	}
+	names[wire.TypePartitionAppendRequest] = singleAppendName
+	return names
+}()
+
+// singleAppendName names both requests for a single record, because they are appended and timed together.
+const singleAppendName = "append"
+
 // handler serves a request, and appends the response to s.Out. A finalRefusal or a write error ends the session. Any
 // other error is sent to the client, and the session continues.
 type handler func(s *session, payload []byte) error
@@ -130,6 +145,7 @@ func (s *session) call(m wire.CallRequest) error {
 	if err != nil {
 		return err
 	}
+	s.Meter.Timer.SetType(protocolName, op.Name)
 	if op.OnLeader {
 		if err := s.caller.CheckLeader(); err != nil {
 			return err

@@ -16,6 +16,9 @@ import (
 	"github.com/zue-log/zue/server/internal/limit"
 )
 
+// protocolName is what the list of clients and the metrics call the protocol.
+const protocolName = "zue"
+
 // parsedFactor is the memory for a parsed request other than an append, as a multiple of its length.
 const parsedFactor = 4
 
@@ -23,7 +26,7 @@ const parsedFactor = 4
 // connection that no other protocol recognizes. software is the server's name and version.
 func Protocol(access broker.Access, backups *admin.Backups, software string) conn.Protocol {
 	return conn.Protocol{
-		Name: "zue",
+		Name: protocolName,
 		Serve: func(c *conn.Conn) {
 			s := &session{Conn: c, access: access, backups: backups, software: software}
 			s.dec = wire.NewDecoder(c, wire.MaxLargeFrame)
@@ -106,6 +109,9 @@ func (s *session) fill() error {
 		s.submitRecords(moreInputFollows)
 	} else {
 		s.submitRecords(noMoreInput)
+	}
+	if s.dec.Buffered() > 0 {
+		s.Meter.Timer.Start() // the beginning of a request has arrived
 	}
 	if err := s.releaseInput(); err != nil {
 		return err
@@ -205,15 +211,23 @@ func (s *session) handle(f wire.Frame) error {
 	if s.records.Len() > 0 && isSingleRecordAppend(f.Type) && !s.Unauthenticated() {
 		return s.finishRequest(r.serve(s, f.Payload))
 	}
+	// Keep the order: the records of earlier requests may still be buffered.
+	if r.when != atOnce {
+		s.submitRecords(noMoreInput)
+	} else if !isSingleRecordAppend(f.Type) {
+		s.submitRecords(moreInputFollows)
+	}
+	s.Meter.Timer.Start()
+	s.Meter.Timer.SetType(protocolName, requestNames[f.Type])
 	// Appends start at once. Any other request waits until the earlier appends have completed.
 	if r.when != atOnce {
-		if err := s.awaitResponses(); err != nil { // so that the responses are in order, and reads see earlier appends
+		if err := s.AwaitResponses(); err != nil { // so that the responses are in order, and reads see earlier appends
 			return err
 		}
 	}
 	if s.records.Len() == 0 {
 		// Let other connections run if it is their turn, and load the client's current permissions.
-		s.Meter.TakeTimeSlice()
+		s.Meter.StartRequest()
 		s.caller = s.access(&s.Identity, s.Meter)
 	}
 	// A client that sends too many requests without authenticating is disconnected.
@@ -232,6 +246,13 @@ func isSingleRecordAppend(t wire.Type) bool {
 // finishRequest queues an error response if a request has failed with err, and flushes a full output buffer. It returns
 // an error only if the session must end.
 func (s *session) finishRequest(err error) error {
+	switch {
+	case s.records.Len() > 0: // buffered records share a timer, which runs until their responses
+	case s.dec.Buffered() > 0:
+		s.Meter.Timer.FinishAndStart()
+	default:
+		s.Meter.Timer.Finish()
+	}
 	if err == nil {
 		return s.FlushIfFull()
 	}

@@ -13,6 +13,7 @@ import (
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/limit"
+	"github.com/zue-log/zue/server/internal/slow"
 	"github.com/zue-log/zue/server/internal/top"
 )
 
@@ -231,6 +232,7 @@ func (r *Service) BeginConverting(c *broker.Caller) (leave func(), err error) {
 	}
 	ctx, cancel := r.parserContext(c)
 	defer cancel()
+	defer c.Meter.Timer.Begin(slow.Queue).End()
 	if leave, err = slots.Enter(ctx, c.Meter.Owner()); err != nil {
 		r.broker.Limits.Reached.Busy.Add()
 		return nil, errcode.New(errcode.Overloaded, "too many records wait to be decoded or encoded: retry")

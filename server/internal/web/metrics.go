@@ -15,6 +15,7 @@ import (
 	"github.com/zue-log/zue/server/internal/limit"
 	"github.com/zue-log/zue/server/internal/oidc"
 	"github.com/zue-log/zue/server/internal/share"
+	"github.com/zue-log/zue/server/internal/slow"
 	"github.com/zue-log/zue/server/internal/txn"
 )
 
@@ -28,6 +29,9 @@ const metricTopics = 100
 // Metrics count what a server does, for Prometheus and for the charts of the console. The methods may be called
 // concurrently. They take about 20 ns, and allocate nothing.
 type Metrics struct {
+	// Requests has the latencies of the requests in all protocols, and the slow ones.
+	Requests *slow.Log
+
 	registry      *prometheus.Registry
 	appends       prometheus.Histogram // latency of appends
 	syncs         prometheus.Histogram // latency of fsync
@@ -52,6 +56,7 @@ func NewMetrics(version string) *Metrics {
 		return prometheus.NewCounter(prometheus.CounterOpts{Name: name, Help: help})
 	}
 	m := &Metrics{
+		Requests: slow.NewLog(),
 		registry: prometheus.NewRegistry(),
 		appends: histogram("zue_append_duration_seconds",
 			"Time from the arrival of an append at the leader until it is acknowledged. Appends that share an "+
@@ -74,7 +79,7 @@ func NewMetrics(version string) *Metrics {
 	}
 	m.responses.WithLabelValues("200") // so that the metric exists from the start
 	m.registry.MustRegister(m.appends, m.syncs, m.records, m.bytes, m.leaderChanges, m.elections,
-		m.responses, m.streams,
+		m.responses, m.streams, requestCollector{m.Requests},
 		collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}),
 		prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 			Name:        "zue_build_info",

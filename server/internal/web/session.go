@@ -85,6 +85,7 @@ func (s *Server) serve(c *conn.Conn) {
 	x := &session{Conn: c, server: s, out: response{conn: c, header: http.Header{}}}
 	x.ctx = context.WithValue(c.Limits().Stopping, sessionKey{}, x)
 	x.in = bufio.NewReaderSize(x, inputBytes)
+	c.Meter.Timer.SetSender(c.Limits().Slow, sender{x})
 	// Flush the partial response before any wait, so that streamed records reach the client at once.
 	c.Meter.BeforeWait = x.out.flush
 	// Keep a client that does not read from filling megabytes of the kernel's send buffer.
@@ -101,7 +102,7 @@ func (x *session) serveRequest() bool {
 		x.LogDisconnect(err)
 		return false
 	}
-	x.Meter.TakeTimeSlice()
+	x.Meter.StartRequest()
 	x.failure = x.readHead()
 	x.out.begin(x.request)
 	if x.failure == nil {
@@ -117,6 +118,7 @@ func (x *session) serveRequest() bool {
 	}
 	err := x.out.end()
 	x.server.options.Metrics.countResponse(x.out.status)
+	finishTimer(x)
 	x.head, x.request, x.body, x.caller = nil, nil, nil, broker.Caller{}
 	x.out.codec = nil
 	// Release the memory reserved for the request, and for waiting for records.

@@ -38,6 +38,7 @@ import (
 	"github.com/zue-log/zue/server/internal/limit"
 	"github.com/zue-log/zue/server/internal/oidc"
 	"github.com/zue-log/zue/server/internal/registry"
+	"github.com/zue-log/zue/server/internal/slow"
 )
 
 const (
@@ -311,7 +312,9 @@ func (s *Server) runThrottled(x *session, do func() error) error {
 	}
 	defer s.inProgress.Add(client, -1)
 	// Enter fails only if its context ends.
+	wait := x.Meter.Timer.Begin(slow.Queue)
 	leave, _ := s.running.Enter(context.Background(), client+" "+x.request.Pattern)
+	wait.End()
 	defer leave()
 	return do()
 }
