@@ -300,6 +300,7 @@ func (in *instance) nodeOptions() replication.Options {
 		StatusChanged: in.statusChanged,
 		Replaced:      in.cluster.Replaced,
 		Appended:      m.metrics.Appended,
+		Completed:     m.metrics.Requests.EntryCompleted,
 	}
 }
 
@@ -345,6 +346,7 @@ func (in *instance) serve() {
 		AuditInterval: audit.DefaultInterval,
 		Logger:        m.logger,
 	}
+	brokerOptions.Limits.Slow = m.metrics.Requests
 	if o.test.tune != nil {
 		o.test.tune(&brokerOptions)
 	}

@@ -13,6 +13,7 @@ import (
 	"github.com/zue-log/zue/server/internal/audit"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/errcode"
+	"github.com/zue-log/zue/server/internal/slow"
 	"github.com/zue-log/zue/storage"
 )
 
@@ -170,6 +171,7 @@ func (tp *Topics) commitTrims(c *broker.Caller, trims []*Trim) {
 	b.LocateRemovals(c, starts)
 	const anySettingsVersion = 0 // the entry applies even if topic settings change in the meantime
 	a := core.NewControl(catalog.AdvanceLogStarts(anySettingsVersion, starts...))
+	defer c.Meter.Timer.Begin(slow.Commit).End()
 	err := b.Node.Append(b.Limits.Aborted, a)
 	oneIsInvalid := errors.As(err, new(*storage.OffsetError)) || errors.Is(b.Error(err), errcode.UnknownTopic)
 	if half := len(trims) / 2; oneIsInvalid && half > 0 { // the core has refused all of them
