@@ -15,6 +15,7 @@ type app struct{ *cli.App }
 func Commands(shared *cli.App) []*cobra.Command {
 	a := &app{shared}
 	return []*cobra.Command{
-		a.statusCommand(), a.doctorCommand(), a.clientsCommand(), a.clusterCommand(), a.backupCommand(),
+		a.statusCommand(), a.doctorCommand(), a.clientsCommand(), slowCommand(shared), a.clusterCommand(),
+		a.backupCommand(),
 	}
 }
