@@ -37,7 +37,7 @@ func (s *shipper) examineBucket(ctx context.Context) (*bucketFindings, error) {
 	if p.Cluster == 0 || !u.opts.Node.Catalog().FullyLoaded() {
 		return nil, core.ErrNotLeader // the node has not saved its state or loaded its catalog yet
 	}
-	findings, err := u.claims.Examine(ctx, p.Leader, u.findBackupEnd)
+	findings, err := u.claims.Examine(ctx, p.Leader, u.FindBackupEnd)
 	if err != nil {
 		return nil, err
 	}
@@ -219,9 +219,9 @@ func (u *Uploader) checkNothingLost(ctx context.Context) error {
 		ErrLosesRecords, len(lost), all, lost[0])
 }
 
-// findBackupEnd returns the log position up to which the backup can be restored, or zero if there is none, and whether
+// FindBackupEnd returns the log position up to which the backup can be restored, or zero if there is none, and whether
 // this node can continue archiving its log from there.
-func (u *Uploader) findBackupEnd(
+func (u *Uploader) FindBackupEnd(
 	ctx context.Context, leader claim.Leader,
 ) (end storage.Position, continues bool, err error) {
 	end, err = repository.FindRestorableEnd(ctx, u.bucket(), leader.Cluster)
