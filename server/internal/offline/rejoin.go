@@ -40,7 +40,6 @@ func (r *rebuilder) rejoin(_ context.Context, dirs []string) error {
 If the node is at the site of the promoted node, add it as a voter, and otherwise as a standby:
   zue-client cluster add %[1]d <host:port> --nodes <promoted node>
   zue-client cluster add %[1]d <host:port> --standby --nodes <promoted node>
-In a cluster with users, add --key-file <cluster secret>.
 To list and export the records that the new cluster does not have, run:
   zue-server leftovers %[3]s
 `, refusal.Node, refusal.Cluster, old)

@@ -133,7 +133,9 @@ func (a *app) join(ctx context.Context, s cli.Server, request api.NewNode) error
 	if err != nil {
 		return err
 	}
-	request.Incarnation = st.Cluster.Incarnation // identifies the node's data directory, like Kafka's directory id
+	if st != nil {
+		request.Incarnation = st.Cluster.Incarnation // identifies the node's data directory, like Kafka's directory id
+	}
 	stall := &stallDetector{timeout: a.Timeout}
 	for {
 		reason := "no node leads"
@@ -198,15 +200,19 @@ func (w *stallDetector) unchangedFor(state string) time.Duration {
 }
 
 // checkNewcomer returns the status of a node that is about to be added, or an error that explains why it cannot join.
+// It returns neither if the node shows its status only to users, whom it gets to know by joining. The nodes then find
+// any mistake when they connect, and [statusPoll.progress] reports it.
 func (a *app) checkNewcomer(ctx context.Context, poll *statusPoll, n newcomer) (*client.Status, error) {
 	_, port, _ := net.SplitHostPort(n.address)
 	start := fmt.Sprintf("zue-server --join %d %s <data_dir>", n.node, port)
 	level := poll.anyStatus().FormatLevel
 	st, err := a.statusAt(ctx, n.address, a.Timeout)
 	switch id := poll.anyStatus().Cluster.ID; {
+	case cli.IsCode(err, wire.CodeOverloaded):
+		return nil, nil
 	case cli.IsCode(err, wire.CodeUnauthenticated): // not wrapped, because the usual hint about passwords would mislead
-		return nil, fmt.Errorf("the server at %s refuses this client (%v): pass the cluster secret in --key-file; "+
-			"with users, all nodes need that file as their --cluster-secret-file", n.address, err)
+		return nil, fmt.Errorf("the server at %s refuses this client (%v): start it with an empty data directory, "+
+			"the --cluster-secret-file of the other nodes, and %s", n.address, err, start)
 	case errors.As(err, new(*client.OpError)):
 		return nil, fmt.Errorf("no server responds at %s: start it there with %s; "+
 			"it accepts connections from other machines only with --listen: %w", n.address, start, err)
@@ -246,8 +252,12 @@ func (poll *statusPoll) progress(n newcomer) joinProgress {
 		return joinProgress{state: "the leader has not added it yet"}
 	case polled.Err != nil:
 		// Users are stored in the log, so a node that is still catching up may not know this client's user yet.
+		usersUnknown := cli.IsCode(polled.Err, wire.CodeOverloaded) || cli.IsCode(polled.Err, wire.CodeUnauthenticated)
+		if trouble := troubleBetween(leader, n.node); usersUnknown && trouble != "" {
+			return cannotConnect(leader, trouble)
+		}
 		for _, r := range leader.Replicas {
-			if r.Node == n.node && r.Kind != "voter" && cli.IsCode(polled.Err, wire.CodeUnauthenticated) {
+			if r.Node == n.node && r.Kind != "voter" && usersUnknown {
 				state := fmt.Sprintf("it has the records before offset %d, and cannot authenticate this client", r.End)
 				return joinProgress{state: state}
 			}
@@ -264,12 +274,17 @@ func (poll *statusPoll) progress(n newcomer) joinProgress {
 		}
 	}
 	if trouble := troubleBetween(leader, n.node); trouble != "" {
-		return joinProgress{state: fmt.Sprintf("node %d, the leader, cannot connect to it (%s)", leader.Node, trouble)}
+		return cannotConnect(leader, trouble)
 	}
 	if trouble := troubleBetween(polled.Status.Cluster, leader.Node); trouble != "" {
 		return joinProgress{state: fmt.Sprintf("it cannot connect to node %d, the leader (%s)", leader.Node, trouble)}
 	}
 	return joinProgress{state: "it is connected, and is not a member yet"}
+}
+
+// cannotConnect returns the progress of a node that the leader cannot reach.
+func cannotConnect(leader *api.ClusterStatus, trouble string) joinProgress {
+	return joinProgress{state: fmt.Sprintf("node %d, the leader, cannot connect to it (%s)", leader.Node, trouble)}
 }
 
 // replicaProgress returns how far a new node has come on its way from a Raft learner to a voter. replica is the

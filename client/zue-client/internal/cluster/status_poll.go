@@ -120,24 +120,30 @@ func (a *app) fetchStatus(ctx context.Context, n *health.Node, clusterID string)
 	return nil
 }
 
-// statusAt gets the status of the server at an address.
+// statusAt gets the status of the server at an address. The error has the code wire.CodeOverloaded if the server cannot
+// authenticate this client before it has caught up with its cluster.
 func (a *app) statusAt(parent context.Context, address string, timeout time.Duration) (*client.Status, error) {
 	ctx, stop := cli.WithStallTimeout(parent, timeout)
 	defer stop()
 	o := a.Auth.Options(client.Options{NoRetry: true, DialTimeout: timeout, StallTimeout: timeout})
 	c, err := client.Dial(ctx, []string{address}, o)
+	var usersUnknown error
 	if cli.IsCode(err, wire.CodeOverloaded) && (o.User != "" || o.Token != nil) {
-		// A new node responds with this code because it cannot authenticate users yet. It reports its status to anyone.
+		// A new node responds with this code because it cannot authenticate users yet. It reports its status to anyone,
+		// unless it knows that there will be users, for example from --admin-password-file.
 		o.User, o.Password, o.Token = "", "", nil
 		ctx.Progress() // restarts the timeout
+		usersUnknown = err
 		c, err = client.Dial(ctx, []string{address}, o)
 	}
-	if err != nil {
-		return nil, err
+	var st client.Status
+	if err == nil {
+		defer c.Close()
+		st, err = c.Status(ctx)
 	}
-	defer c.Close()
-	st, err := c.Status(ctx)
 	switch {
+	case usersUnknown != nil && cli.IsCode(err, wire.CodeUnauthenticated):
+		return nil, usersUnknown
 	case err != nil:
 		return nil, err
 	case st.Cluster == nil:
