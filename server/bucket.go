@@ -114,6 +114,10 @@ func (m *Member) checkAccess(ctx context.Context, clusterID uint64) error {
 			return cmp.Or(err, errEmptyBucket)
 		}
 	}
+	if m.isRehearsal() {
+		_, err := repository.IsAcquired(ctx, o.Bucket) // only reads
+		return err
+	}
 	if err := repository.CheckAccess(ctx, o.Bucket); err != nil {
 		return err
 	}

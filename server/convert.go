@@ -29,12 +29,8 @@ func (m *Member) convertIfNeeded(log *storage.Log) (*storage.Log, error) {
 	if err := log.Close(); err != nil {
 		return nil, err
 	}
-	// Without this check, a supervisor that restarts the server would fill the disk again and again.
-	if free, total := diskSpace(dir); total > 0 && free < size {
-		return nil, fmt.Errorf("the storage library has written the log in %s, "+
-			"and converting it needs %s of free space, but there are only %s: "+
-			"enlarge the disk, or move the directory to a larger one",
-			dir, humanize.IBytes(uint64(size)), humanize.IBytes(uint64(free)))
+	if err := checkSpaceForConversion(dir, size); err != nil {
+		return nil, err
 	}
 	m.logger.Info("the storage library has written this log; converting it", "data_dir", dir, "bytes", size)
 	old := rebuild.OldPath(vfs.OS{}, dir, "library", time.Now())
@@ -44,6 +40,18 @@ func (m *Member) convertIfNeeded(log *storage.Log) (*storage.Log, error) {
 	}
 	m.logger.Info("the log is converted; delete the library's files when you no longer need them", "moved_to", old)
 	return m.openLog()
+}
+
+// checkSpaceForConversion returns an error unless the disk of dir has size free bytes.
+func checkSpaceForConversion(dir string, size int64) error {
+	// Without this check, a supervisor that restarts the server would fill the disk again and again.
+	if free, total := diskSpace(dir); total > 0 && free < size {
+		return fmt.Errorf("the storage library has written the log in %s, "+
+			"and converting it needs %s of free space, but there are only %s: "+
+			"enlarge the disk, or move the directory to a larger one",
+			dir, humanize.IBytes(uint64(size)), humanize.IBytes(uint64(free)))
+	}
+	return nil
 }
 
 // convertedSize estimates how many bytes a log written directly with package storage will take after it has been

@@ -28,8 +28,9 @@ var ErrDataDir = errors.New("data directory belongs to another server")
 
 // dirContents describes what a data directory contains.
 type dirContents struct {
-	hasEntries bool // the log has entries, or had some
-	stateLost  bool // there are segments, but no state file
+	hasEntries   bool // the log has entries, or had some
+	stateLost    bool // there are segments, but no state file
+	stateDamaged bool // neither copy of the state is intact
 	// identity is the cluster and node to which the directory belongs, according to its state file.
 	identity core.Identity
 }
@@ -49,11 +50,16 @@ func Address(dir string) string {
 		return ""
 	}
 	contents, err := inspectDir(dir)
-	if err != nil || len(contents.identity.Nodes) < 2 {
+	if err != nil {
 		return ""
 	}
-	for _, n := range contents.identity.Nodes {
-		if n.ID == contents.identity.Peer.Node() {
+	return contents.address()
+}
+
+// address returns the host:port that the node has in its cluster, or "" for a single server.
+func (c dirContents) address() string {
+	for _, n := range c.identity.Nodes {
+		if n.ID == c.identity.Peer.Node() && len(c.identity.Nodes) > 1 {
 			return n.Address
 		}
 	}
@@ -79,8 +85,8 @@ func inspectDir(dir string) (dirContents, error) {
 	}
 	contents.stateLost = contents.hasEntries && state.Missing
 	// The state file stores its contents twice, and one intact copy is enough.
-	bothCopiesDamaged := state.Copies[0] != nil && state.Copies[1] != nil
-	if bothCopiesDamaged {
+	contents.stateDamaged = state.Copies[0] != nil && state.Copies[1] != nil
+	if contents.stateDamaged {
 		err = fmt.Errorf("%s: %w", state.Path, state.Copies[0])
 	} else {
 		contents.identity, err = core.ReadIdentity(state.Data)

@@ -138,25 +138,8 @@ func newMember(o MemberOptions) (*Member, error) {
 // start checks the data directory and the bucket, opens the log, and starts serving. If the log is damaged and other
 // nodes have a copy, it moves the log aside and starts with an empty one.
 func (m *Member) start() (*instance, error) {
-	if err := m.opts.checkVolume(); err != nil {
+	if err := m.check(); err != nil {
 		return nil, err
-	}
-	// Finish any replacement of the log that a crash has interrupted.
-	if _, err := rebuild.Resume(vfs.OS{}, m.opts.Dir); err != nil {
-		return nil, fmt.Errorf("prepare the data directory: %w", err)
-	}
-	if err := m.checkDir(); err != nil {
-		return nil, err
-	}
-	// Refuse to start if an earlier run has found that this log conflicts with the history of its cluster.
-	if err := cluster.CheckSuperseded(m.opts.Dir); err != nil {
-		return nil, err
-	}
-	if err := m.checkProtections(); err != nil {
-		return nil, err
-	}
-	if err := m.checkBucket(); err != nil {
-		return nil, m.suggestJoin(err)
 	}
 	in, err := m.open()
 	if !errors.Is(err, storage.ErrCorrupt) {
@@ -166,6 +149,52 @@ func (m *Member) start() (*instance, error) {
 		return nil, err
 	}
 	return m.open()
+}
+
+var (
+	errUnfinishedSwap = errors.New("the replacement of the log is unfinished")
+	errHoldsBackups   = errors.New("holds backups, and is no data directory")
+)
+
+// optionsError is a refusal to start that other options could lift. It says nothing about the log.
+type optionsError struct{ error }
+
+// Unwrap returns the reason.
+func (e optionsError) Unwrap() error { return e.error }
+
+// isRehearsal reports whether the member only runs its checks for [Diagnose], and so must not write anything.
+func (m *Member) isRehearsal() bool { return m.opts.Storage.ReadOnly }
+
+// check returns the reason why the member must not open its log, if there is one.
+func (m *Member) check() error {
+	if err := m.opts.checkVolume(); err != nil {
+		return err
+	}
+	// Finish any replacement of the log that a crash has interrupted.
+	var disk vfs.FS = vfs.OS{}
+	if m.isRehearsal() {
+		disk = unchangedFS{}
+	}
+	switch resumed, err := rebuild.Resume(disk, m.opts.Dir); {
+	case resumed && m.isRehearsal():
+		return errUnfinishedSwap
+	case err != nil:
+		return fmt.Errorf("prepare the data directory: %w", err)
+	}
+	if err := m.checkDir(); err != nil {
+		return err
+	}
+	// Refuse to start if an earlier run has found that this log conflicts with the history of its cluster.
+	if err := cluster.CheckSuperseded(m.opts.Dir); err != nil {
+		return err
+	}
+	if err := m.checkProtections(); err != nil {
+		return optionsError{err}
+	}
+	if err := m.checkBucket(); err != nil {
+		return optionsError{m.suggestJoin(err)}
+	}
+	return nil
 }
 
 // checkDir checks that the data directory belongs to this node. Without a cluster.conf, the directory determines the
@@ -182,8 +211,7 @@ func (m *Member) checkDir() error {
 	}
 	isNew := err == nil && !contents.hasEntries && contents.identity.Peer == 0
 	if isNew && repository.IsIn(o.Dir) {
-		return fmt.Errorf(`%s holds backups, and is no data directory: run "zue-server restore %[1]s <data_dir>"`,
-			o.Dir)
+		return fmt.Errorf(`%s %w: run "zue-server restore %[1]s <data_dir>"`, o.Dir, errHoldsBackups)
 	}
 	nodeIDIsConfigured := len(o.Conf.Nodes) > 0 || o.Join
 	if nodeIDIsConfigured {

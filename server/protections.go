@@ -33,6 +33,13 @@ const (
 // unless TLSOptions.Off is set.
 var ErrTLSRequired = errors.New("the server required TLS at its last start")
 
+var (
+	errNoParent    = errors.New("does not exist: mount its volume or, for a new server, create it")
+	errLongBackups = errors.New("the server kept its backups for more than 7 days at its last start: " +
+		"add --bucket-keep again, or pass --bucket-keep 7d to delete the older backups")
+	errUsedSSO = errors.New("the server has used single sign-on, and has no other users")
+)
+
 // checkVolume returns an error if the volume of the data directory seems to be missing. The server would otherwise
 // start with an empty log and without users, on another disk.
 func (o *MemberOptions) checkVolume() error {
@@ -42,8 +49,7 @@ func (o *MemberOptions) checkVolume() error {
 	// Not every volume is in fstab. An empty node of a cluster is safe anyway, because it asks the other nodes.
 	parent := filepath.Dir(filepath.Clean(o.Dir))
 	if _, err := os.Stat(parent); errors.Is(err, fs.ErrNotExist) && o.bootstrapsAlone() && o.listensBeyondLoopback() {
-		return fmt.Errorf("data directory %s: %s does not exist: mount its volume or, for a new server, create it",
-			o.Dir, parent)
+		return fmt.Errorf("data directory %s: %s %w", o.Dir, parent, errNoParent)
 	}
 	return nil
 }
@@ -62,17 +68,16 @@ func (o *MemberOptions) listensBeyondLoopback() bool {
 func (m *Member) checkProtections() error {
 	o := &m.opts
 	if o.hasFile(longBackupsFile) && o.Backup.Bucket != nil && m.hasDefaultBackupKeep {
-		return errors.New("the server kept its backups for more than 7 days at its last start: " +
-			"add --bucket-keep again, or pass --bucket-keep 7d to delete the older backups")
+		return errLongBackups
 	}
 	if o.hasFile(tlsRequiredFile) && o.TLS.CertFile == "" && !o.TLS.Off {
 		return fmt.Errorf("%w: add --tls-cert and --tls-key again, or allow plain text with --tls off", ErrTLSRequired)
 	}
 	requiresAuth := o.Server.OIDC.Issuer != "" || o.Setup.Admin != "" || o.hasFile(AuthRequiredFile)
 	if o.hasFile(oidc.KeysFile) && !requiresAuth {
-		return fmt.Errorf("the server has used single sign-on, and has no other users: "+
-			"add --oidc-issuer and its flags again, or delete %s to serve clients without authentication",
-			filepath.Join(o.Dir, oidc.KeysFile))
+		return fmt.Errorf(
+			"%w: add --oidc-issuer and its flags again, or delete %s to serve clients without authentication",
+			errUsedSSO, filepath.Join(o.Dir, oidc.KeysFile))
 	}
 	return nil
 }

@@ -97,7 +97,7 @@ With --port, --data-dir and --peers, it needs no arguments. docs/reference/confi
 	}
 	cmd.SetFlagErrorFunc(flagError)
 	c.flags(cmd.Flags())
-	cmd.AddCommand(checkBucketCommand(), devCommand(stderr), healthCommand())
+	cmd.AddCommand(checkBucketCommand(), devCommand(stderr), doctorCommand(), healthCommand())
 	cmd.AddCommand(offline.Commands()...)
 	cmd.AddCommand(program.DocsCommand(), program.VersionCommand())
 	cmd.CompletionOptions.HiddenDefaultCmd = true

@@ -52,12 +52,15 @@ func (c *Cluster) Replaced(p catalog.Promotion) {
 }
 
 // RefuseReplaced is like [Cluster.Replaced] for a node that has not started yet. It returns the reason why the node
-// must not start, or nil.
-func RefuseReplaced(dir string, self core.NodeID, p catalog.Promotion) error {
+// must not start, or nil. If save is true, it also records the reason in dir.
+func RefuseReplaced(dir string, self core.NodeID, p catalog.Promotion, save bool) error {
 	if ReadSeen(dir).ignores(p) {
 		return nil
 	}
 	r := &Refusal{Cluster: p.Cluster, Node: self, Promotion: &p}
+	if !save {
+		return r.explain(dir)
+	}
 	return errors.Join(r.explain(dir), saveJSON(dir, SupersededFile, r))
 }
 

@@ -11,6 +11,7 @@ import (
 
 	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/replication/rebuild"
+	"github.com/zue-log/zue/server/internal/paste"
 )
 
 // The values of --accept-loss, with which the operator accepts an incomplete restore, or lets recover or salvage lose
@@ -60,7 +61,7 @@ func (r *rebuilder) checkLosses(ctx context.Context, src *rebuild.Source) error 
 A restore from the bucket is probably the better way, because the bucket has its own copy of each entry that was uploaded:
   zue-server restore %s <new data_dir>
 It changes neither the bucket nor this log. If it ends at a lower global offset than this log, only this log has the later records.
-`, cmp.Or(quoteForShell(backupURL(ctx, r.bucket, src.Cluster)), "<bucket>"))
+`, cmp.Or(paste.Quote(backupURL(ctx, r.bucket, src.Cluster)), "<bucket>"))
 	}
 	var losses, effects []string
 	if src.UnknownObjects {

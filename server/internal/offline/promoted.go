@@ -12,6 +12,7 @@ import (
 	"github.com/zue-log/zue/replication/claim"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/replication/rebuild"
+	"github.com/zue-log/zue/server/internal/paste"
 	"github.com/zue-log/zue/storage/bucket"
 	"github.com/zue-log/zue/storage/repository"
 )
@@ -78,7 +79,7 @@ func tieredBuckets(ctx context.Context, src *rebuild.Source, named []bucket.Buck
 func backupURL(ctx context.Context, configured string, clusterID uint64) string {
 	b, err := location.Open(ctx, configured, location.DefaultFileMode)
 	if configured == "" || err != nil {
-		return bucketURL(configured)
+		return paste.BucketURL(configured)
 	}
-	return bucketURL(claim.RepositoryOf(b, clusterID).String())
+	return paste.BucketURL(claim.RepositoryOf(b, clusterID).String())
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/replication/rebuild"
+	"github.com/zue-log/zue/server/internal/paste"
 	"github.com/zue-log/zue/storage/repository"
 )
 
@@ -155,7 +156,7 @@ func (r *rebuilder) restoreRepository(
 	if err != nil {
 		return nil, core.Identity{}, err
 	}
-	if strings.HasPrefix(bucketURL(dir), bucketURL(r.bucket)+string(filepath.Separator)) && r.bucket != "" {
+	if strings.HasPrefix(paste.BucketURL(dir), paste.BucketURL(r.bucket)+string(filepath.Separator)) && r.bucket != "" {
 		return nil, core.Identity{}, fmt.Errorf(
 			"%s is inside the bucket, and would be deleted with it: choose another directory", dir)
 	}

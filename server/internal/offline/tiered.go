@@ -4,14 +4,13 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"path/filepath"
 	"slices"
-	"strings"
 
 	"github.com/zue-log/zue/internal/location"
 	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/replication/rebuild"
+	"github.com/zue-log/zue/server/internal/paste"
 	"github.com/zue-log/zue/storage/bucket"
 	"github.com/zue-log/zue/storage/repository"
 )
@@ -39,7 +38,7 @@ func (r *rebuilder) printTiered(src *rebuild.Source) {
 	}
 	absent = append(absent, r.missingBundles...)
 	r.result.Tiered = &tieredReport{
-		Objects: objects, Bytes: bytes, Bucket: bucketURL(r.bucket), Absent: len(absent), DirectTopics: direct,
+		Objects: objects, Bytes: bytes, Bucket: paste.BucketURL(r.bucket), Absent: len(absent), DirectTopics: direct,
 	}
 	where := cmp.Or(r.bucket, "the bucket of its cluster")
 	if core.IsPromoted(src.Cluster) {
@@ -65,23 +64,6 @@ func (r *rebuilder) printTiered(src *rebuild.Source) {
 	if len(absent) > 0 {
 		fmt.Fprintln(r.out, "If the old cluster had a --former-bucket, a new one needs that location, too.")
 	}
-}
-
-// bucketURL returns the name of a bucket in the form that flags accept, or "" if it is unknown.
-func bucketURL(name string) string {
-	if name == "" || location.IsURL(name) {
-		return name
-	}
-	path, _ := filepath.Abs(name) // the working directory exists
-	return "file://" + path
-}
-
-// quoteForShell quotes a location if a shell would otherwise split or change it, as it would at the & between options.
-func quoteForShell(name string) string {
-	if !strings.ContainsAny(name, "?&;|<>()[]{}*$`!\"'\\ ") {
-		return name
-	}
-	return "'" + strings.ReplaceAll(name, "'", `'\''`) + "'"
 }
 
 // listTiered lists the bucket of a log with tiered records, so that printTiered can warn of missing objects.
@@ -131,7 +113,7 @@ func listTieredBuckets(ctx context.Context, src *rebuild.Source, name string) ([
 // printTieredNextSteps tells the operator how to start a server whose new log still refers to tiered records in the old
 // cluster's bucket, and how long to keep that bucket.
 func (r *rebuilder) printTieredNextSteps(dir string) {
-	old := cmp.Or(quoteForShell(bucketURL(r.bucket)), "<old prefix>")
+	old := cmp.Or(paste.Quote(paste.BucketURL(r.bucket)), "<old prefix>")
 	fmt.Fprintf(r.out,
 		"The records in the bucket were not read. To check them, run: zue-server verify %s --bucket %s\n", dir, old)
 	// With "--accept-loss tiered", the operator has accepted that the new log may not list all tiered objects.
