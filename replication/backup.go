@@ -85,10 +85,11 @@ func (n *Node) startBackup(ctx context.Context) {
 		Bytes:  n.opts.MemoryBytes / 2,
 		Logger: n.opts.Logger,
 	})
-	n.repeat(ctx, n.uploader.Period(), nil, func() { n.uploadEntries(ctx, uploadWhenDue) })
-	n.repeat(ctx, n.uploader.Period(), nil, func() { n.uploader.Maintain(ctx) })
-	n.repeat(ctx, n.uploader.Period(), nil, func() { n.uploader.Scrub(ctx) })
-	n.repeat(ctx, min(tierInterval, n.opts.CleanInterval), n.tieringWake, func() {
+	n.repeat(ctx, n.uploader.Period, nil, func() { n.uploadEntries(ctx, uploadWhenDue) })
+	n.repeat(ctx, n.uploader.Period, nil, func() { n.uploader.Maintain(ctx) })
+	n.repeat(ctx, n.uploader.Period, nil, func() { n.uploader.Scrub(ctx) })
+	tierPeriod := func() time.Duration { return min(tierInterval, n.opts.CleanInterval) }
+	n.repeat(ctx, tierPeriod, n.tieringWake, func() {
 		for n.uploader.Tier(ctx) && ctx.Err() == nil {
 		}
 	})
@@ -116,11 +117,12 @@ func (n *Node) newUploadPace() func(ctx context.Context, bytes int) {
 
 // repeat starts a goroutine that calls work once in each period, and for each token in wake, until ctx ends. wake may
 // be nil.
-func (n *Node) repeat(ctx context.Context, period time.Duration, wake <-chan struct{}, work func()) {
+func (n *Node) repeat(ctx context.Context, period func() time.Duration, wake <-chan struct{}, work func()) {
 	n.tasks.Go(func() {
-		ticks := time.NewTicker(period)
+		ticks := time.NewTimer(0)
 		defer ticks.Stop()
 		for ctx.Err() == nil {
+			ticks.Reset(period()) // a stored setting can change it
 			work()
 			select {
 			case <-ticks.C:

@@ -95,6 +95,7 @@ type tables struct {
 	defaultRetention defaultRetentionTable
 	terms            termTable
 	generation       generationTable // of the bundles of direct topics
+	config           configTable     // the settings of the whole cluster
 
 	waiters       waiters         // readers that wait for new records
 	savedCleaning watermark.State // the cleaning progress that the node has saved on disk
@@ -108,8 +109,7 @@ type Catalog struct {
 	tables
 	all    []table // the same tables, in the order in which they process an entry
 	reader Reader
-	entry  entry            // reused by Add
-	cursor checkpointCursor // how much of the current metadata snapshot this leader has written
+	entry  entry // reused by Add
 }
 
 // New returns the catalog of an empty log, which has only the topic "default" with partition 0. [Catalog.Change]
@@ -125,6 +125,7 @@ func New(maxPartitions int, defaults Policy) *Catalog {
 		limit:    partitionLimit{maxPartitions: maxPartitions},
 		policies: newPolicies(defaults),
 	}
+	c.config.topics, c.config.ownDefaults, c.config.ownMaxPartitions = &c.topics, defaults, maxPartitions
 	c.removals = removalTable{topics: &c.topics}
 	c.objects = objectTable{log: &c.log, topics: &c.topics}
 	c.transactions = transactionTable{topics: &c.topics, waiters: &c.waiters}
@@ -138,14 +139,14 @@ func New(maxPartitions int, defaults Policy) *Catalog {
 	}
 	c.all = []table{
 		&c.log, &c.clock, &c.topics, &c.removals, &c.objects, &c.transactions, &c.producers, &c.bucket,
-		&c.promotions, &c.defaultRetention, &c.terms, &c.generation,
+		&c.promotions, &c.defaultRetention, &c.terms, &c.generation, &c.config,
 	}
 
 	c.waiters = waiters{tables: &c.tables, byPartition: map[uint32]*Position{}}
 	// c.savedCleaning is the node's saved cleaning progress. Until SetSavedCleaningState supplies it, assume that the
 	// node is not behind with removing (purging) aborted batches.
 	c.savedCleaning = watermark.State{Progress: watermark.Progress{AbortsPurgedUpTo: math.MaxUint64}}
-	c.reader = Reader{&c.tables}
+	c.reader = Reader{tables: &c.tables}
 	c.Reset(storage.Position{})
 	return c
 }
@@ -188,7 +189,6 @@ func (c *Catalog) reset(from *origin) {
 	for _, t := range c.all {
 		t.reset(from)
 	}
-	c.cursor = checkpointCursor{}
 	c.waiters.wakeAll()
 }
 

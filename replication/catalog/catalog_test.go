@@ -138,7 +138,7 @@ func TestMalformed(t *testing.T) {
 		return append(batch.AppendTable(nil, rows), batches...)
 	}
 	changes := func(next byte, op Op, name string, more int) []byte {
-		return appendChange([]byte{controlChange, next, 0, 0, 0}, op, name, more, settings{})
+		return appendChange([]byte{controlChange, next, 0, 0, 0}, &loggedChange{op, name, uint32(more), settings{}, ""})
 	}
 	part := func(next uint32, topics ...checkpointTopic) []byte {
 		p := checkpointPart{level: 1, last: true, nextPartition: next}
@@ -160,9 +160,9 @@ func TestMalformed(t *testing.T) {
 		{storage.KindControl, changes(2, Create, "b", 1), "new partition 2; the next one is 3"},
 		{storage.KindControl, changes(4, Create, "b", 1), "new partition 4; the next one is 3"},
 		{storage.KindControl, changes(3, Create, "a", 1), `operation 1 of topic "a"`},
-		{storage.KindControl, appendChange(changes(3, Delete, "a", 0), Delete, "b", 0, settings{}),
+		{storage.KindControl, appendChange(changes(3, Delete, "a", 0), &loggedChange{Delete, "b", 0, settings{}, ""}),
 			`operation 2 of topic "b"`},
-		{storage.KindControl, appendChange(changes(3, Grow, "a", 3), Grow, "b", 1, settings{}),
+		{storage.KindControl, appendChange(changes(3, Grow, "a", 3), &loggedChange{Grow, "b", 1, settings{}, ""}),
 			`operation 3 of topic "b"`},
 		{storage.KindControl, changes(3, Alter, "a", 0), "changes of topics"},
 		{storage.KindControl, changes(3, Create, "b", 0), "changes of topics"},
@@ -171,7 +171,7 @@ func TestMalformed(t *testing.T) {
 		{storage.KindControl, part(3, checkpointTopic{name: "a"}), "part of a checkpoint"},
 		{storage.KindControl, part(3, checkpointTopic{"a", settings{}, []uint32{1}, []Usage{{Start: 1}}}),
 			"part of a checkpoint"},
-		{storage.KindControl, appendChange(changes(3, Delete, "a", 0), Alter, "b", 0, altered),
+		{storage.KindControl, appendChange(changes(3, Delete, "a", 0), &loggedChange{Alter, "b", 0, altered, ""}),
 			`operation 4 of topic "b"`},
 		{storage.KindControl, ClockEntry{}.Encode()[:10], "clock entry"},
 		{storage.KindControl, nil, "without a type"},

@@ -47,6 +47,11 @@ const (
 	Alter  Op = 4 // change settings
 	// Replace sets the given settings and removes all others. It is stored in the log as an Alter.
 	Replace Op = 5
+	// Undelete brings back a hidden topic. It must be the only change of its request.
+	Undelete Op = 6
+
+	// opRename is how the log stores an Undelete, and a Delete that only hides its topic.
+	opRename = Undelete
 )
 
 // Change is a request to create, delete, grow or reconfigure one topic.
@@ -68,6 +73,21 @@ type Change struct {
 	Import bool
 	Source string
 	LogEnd uint64
+	// The remaining fields need [SafeDefaultsLevel]. HideAt, if it is positive, makes Delete only hide the topic, and is
+	// the time in milliseconds since 1970.
+	HideAt int64 `json:",omitempty"`
+	// Hidden, unless it is 0, selects the hidden topic with this first partition, whose former name is Name. Delete
+	// then purges that topic, and Undelete renames it to NewName.
+	Hidden  uint32 `json:",omitempty"`
+	NewName string `json:",omitempty"`
+}
+
+// storedName returns the name under which the catalog has the topic.
+func (ch *Change) storedName() string {
+	if ch.Hidden != 0 {
+		return HiddenName(ch.Name, ch.Hidden)
+	}
+	return ch.Name
 }
 
 // CheckName returns an error that wraps [ErrInvalid] unless a topic can have this name.
@@ -97,10 +117,10 @@ func CheckName(name string) error {
 //
 // Do not call Change again until the returned entry is committed, or was abandoned with [Catalog.ForgetReserved].
 func (c *Catalog) Change(changes []Change) (body []byte, errs []error) {
-	body, deleting, errs := c.encodeChanges(changes, inLatest, c.topics.counters.latest())
+	body, deleting, errs := planner{&c.tables}.encodeChanges(changes, inLatest, c.topics.counters.latest())
 	c.topics.markAllDeleted(deleting) // so that these partitions accept no more appends
-	c.topics.deleting = deleting
-	c.topics.changeInFlight = body != nil
+	c.topics.proposed.deleting = deleting
+	c.topics.proposed.changeInFlight = body != nil
 	return body, errs
 }
 
@@ -109,16 +129,19 @@ func (c *Catalog) Change(changes []Change) (body []byte, errs []error) {
 func (r *Reader) Check(changes []Change) []error {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
-	_, _, errs := r.encodeChanges(changes, inCommitted, &r.topics.counters.committed)
+	_, _, errs := planner{r.tables}.encodeChanges(changes, inCommitted, &r.topics.counters.committed)
 	return errs
 }
+
+// planner validates requests to change topics, and works out their effects.
+type planner struct{ *tables }
 
 // encodeChanges validates topic changes, and returns the body of a log entry with the valid ones. It also returns the
 // partitions that they delete, and nil or an error for each change.
 //
 // view selects whether to validate against the committed topics or the latest ones. before holds the partition counters
 // of the same view.
-func (s *tables) encodeChanges(
+func (s planner) encodeChanges(
 	changes []Change, view views, before *topicCounters,
 ) (body []byte, deleting []uint32, errs []error) {
 	errs = make([]error, len(changes))
@@ -126,13 +149,16 @@ func (s *tables) encodeChanges(
 	lastAcceptedName := ""
 	for _, i := range indexesByName(changes) {
 		ch := &changes[i]
+		name := ch.storedName()
 		plan, err := s.planChange(ch, view, &counters)
 		switch {
 		case err != nil:
 			errs[i] = err
-		case ch.Name == lastAcceptedName && ch.Op == Create:
+		case ch.Op == Undelete && len(changes) > 1: // another change could take the same name
+			errs[i] = fmt.Errorf("%w: %q: an undelete cannot be combined with other changes", ErrInvalid, ch.Name)
+		case name == lastAcceptedName && ch.Op == Create:
 			errs[i] = fmt.Errorf("%w: %q", ErrExists, ch.Name)
-		case ch.Name == lastAcceptedName:
+		case name == lastAcceptedName:
 			errs[i] = fmt.Errorf("%w: %q: only one change of a topic is possible at a time", ErrInvalid, ch.Name)
 		case len(body) > storage.MaxEntryBytes-maxChangeBytes:
 			errs[i] = fmt.Errorf("change of topic %q: %w for one entry with the other changes; send it again",
@@ -141,18 +167,20 @@ func (s *tables) encodeChanges(
 		if errs[i] != nil {
 			continue
 		}
-		lastAcceptedName = ch.Name
+		lastAcceptedName = name
 		if plan.changesNothing() {
 			continue
 		}
 		counters.partitions += plan.newPartitions - len(plan.deletedPartitions)
+		counters.countHidden(name, -len(plan.deletedPartitions))
 		counters.nextPartition += uint32(plan.newPartitions)
 		deleting = append(deleting, plan.deletedPartitions...)
 		if body == nil {
 			// The entry begins with its type, and the cluster-wide number of the first partition that it creates.
 			body = binary.LittleEndian.AppendUint32([]byte{controlChange}, before.nextPartition)
 		}
-		body = appendChange(body, plan.op, ch.Name, plan.newPartitions, plan.settingsChange)
+		logged := loggedChange{plan.op, name, uint32(plan.newPartitions), plan.settingsChange, plan.newName}
+		body = appendChange(body, &logged)
 	}
 	return body, deleting, errs
 }
@@ -163,7 +191,9 @@ func indexesByName(changes []Change) []int {
 	for i := range order {
 		order[i] = i
 	}
-	slices.SortStableFunc(order, func(a, b int) int { return cmp.Compare(changes[a].Name, changes[b].Name) })
+	slices.SortStableFunc(order, func(a, b int) int {
+		return cmp.Compare(changes[a].storedName(), changes[b].storedName())
+	})
 	return order
 }
 
@@ -171,7 +201,8 @@ func indexesByName(changes []Change) []int {
 type changePlan struct {
 	op                Op // never Replace, which the log stores as an Alter
 	newPartitions     int
-	deletedPartitions []uint32
+	deletedPartitions []uint32 // or hidden
+	newName           string   // of a rename
 	oldSettings       settings
 	settingsChange    settings // the settings to set and to remove
 }
@@ -186,7 +217,7 @@ func (p *changePlan) changesNothing() bool {
 
 // planChange validates a request to change one topic, and works out its effect on the topic's partitions and settings.
 // view selects whether to validate against the committed topics or the latest ones.
-func (s *tables) planChange(ch *Change, view views, counters *topicCounters) (changePlan, error) {
+func (s planner) planChange(ch *Change, view views, counters *topicCounters) (changePlan, error) {
 	partitions, err := s.topicToChange(ch, view)
 	if err != nil {
 		return changePlan{}, err
@@ -198,8 +229,6 @@ func (s *tables) planChange(ch *Change, view views, counters *topicCounters) (ch
 			return changePlan{}, err
 		}
 		plan.newPartitions = int(ch.Partitions) - len(partitions)
-	case Delete:
-		plan.deletedPartitions = partitions
 	case Replace:
 		plan.op = Alter // the log stores only which settings to set and to remove
 	}
@@ -211,8 +240,15 @@ func (s *tables) planChange(ch *Change, view views, counters *topicCounters) (ch
 			return changePlan{}, err
 		}
 	}
-	if ch.Op == Delete || ch.Op == Grow {
-		return plan, nil // these operations ignore ch.Settings
+	switch ch.Op { // these operations ignore ch.Settings
+	case Grow:
+		return plan, nil
+	case Delete:
+		err := s.planDeletion(ch, partitions, &plan)
+		return plan, err
+	case Undelete:
+		err := s.planUndelete(ch, len(partitions), view, counters, &plan)
+		return plan, err
 	}
 	hasTieredRecords := s.objects.hasObjects(partitions)
 	plan.settingsChange, err = plan.oldSettings.resolve(ch, hasTieredRecords, s.topics.policies.defaults)
@@ -223,8 +259,11 @@ func (s *tables) planChange(ch *Change, view views, counters *topicCounters) (ch
 	if err := result.checkStorage(ch, plan.oldSettings, s.topics.policies.defaults); err != nil {
 		return changePlan{}, err
 	}
-	if ch.ReplicationFactor > 0 {
-		if err := s.log.state.committed.level.Require(SafeDefaultsLevel, "a replication factor"); err != nil {
+	for v := range plan.settingsChange.all() {
+		if v.Setting < replicationFactor {
+			continue
+		}
+		if err := s.log.state.committed.level.Require(SafeDefaultsLevel, v.Setting.String()); err != nil {
 			return changePlan{}, fmt.Errorf("%w: %w", ErrSetting, err)
 		}
 	}
@@ -236,7 +275,7 @@ func (s *tables) planChange(ch *Change, view views, counters *topicCounters) (ch
 
 // topicToChange validates the name, id and operation of a topic change, and returns the topic's current partitions.
 // For a Create, the topic must not exist, and the result is nil.
-func (s *tables) topicToChange(ch *Change, view views) (partitions []uint32, err error) {
+func (s planner) topicToChange(ch *Change, view views) (partitions []uint32, err error) {
 	if err := CheckName(ch.Name); err != nil {
 		return nil, err
 	}
@@ -246,9 +285,9 @@ func (s *tables) topicToChange(ch *Change, view views) (partitions []uint32, err
 			return nil, fmt.Errorf("%w: %q: %w", ErrInvalid, ch.Name, err)
 		}
 	}
-	firstPartition, found := s.topics.find(ch.Name, view)
+	firstPartition, found := s.topics.find(ch.storedName(), view)
 	switch {
-	case ch.Op < Create || ch.Op > Replace:
+	case ch.Op < Create || ch.Op > Undelete, ch.Op != Delete && (ch.Op == Undelete) != (ch.Hidden != 0):
 		return nil, fmt.Errorf("%w: %q: unknown operation %d", ErrInvalid, ch.Name, ch.Op)
 	case ch.Op == Create && found:
 		return nil, fmt.Errorf("%w: %q", ErrExists, ch.Name)
@@ -274,6 +313,7 @@ type partitionLimit struct {
 // topic and for the whole cluster.
 func (l *partitionLimit) checkPartitionCount(ch *Change, oldCount int, cluster *topicCounters) error {
 	growth := int(ch.Partitions) - oldCount
+	existing := cluster.partitions - cluster.hiddenPartitions
 	switch {
 	case ch.Partitions == 0 || ch.Partitions > MaxPartitions:
 		return fmt.Errorf("%w: %q with a partition count of %d: 1 to %d are allowed",
@@ -281,9 +321,9 @@ func (l *partitionLimit) checkPartitionCount(ch *Change, oldCount int, cluster *
 	case growth < 0:
 		return fmt.Errorf("%w: %q with a partition count of %d: it has %d, and cannot shrink",
 			ErrCount, ch.Name, ch.Partitions, oldCount)
-	case cluster.partitions+growth-l.sparePartitions(ch.Name) > l.maxPartitions:
+	case existing+growth-l.sparePartitions(ch.Name) > l.maxPartitions:
 		return fmt.Errorf("%w: %q with a partition count of %d: all topics have %d, and at most %d are allowed",
-			ErrPartitions, ch.Name, ch.Partitions, cluster.partitions, l.maxPartitions)
+			ErrPartitions, ch.Name, ch.Partitions, existing, l.maxPartitions)
 	case uint64(cluster.nextPartition)+uint64(growth) > math.MaxUint32:
 		return fmt.Errorf("%w: %q with a partition count of %d: the log has run out of partition numbers",
 			ErrInvalid, ch.Name, ch.Partitions)
@@ -309,12 +349,12 @@ func (l *partitionLimit) sparePartitions(name string) int {
 // forgetChange discards the topic change that the leader has proposed but not yet added to the log. Partitions that the
 // change would have deleted accept appends again.
 func (t *topicTable) forgetChange() {
-	if len(t.deleting) > 0 {
+	if len(t.proposed.deleting) > 0 {
 		t.mu.Lock()
-		t.unmarkDeleted(t.deleting)
+		t.unmarkDeleted(t.proposed.deleting)
 		t.mu.Unlock()
 	}
-	t.changeInFlight, t.deleting = false, nil
+	t.proposed.changeInFlight, t.proposed.deleting = false, nil
 }
 
 // markAllDeleted removes partitions from the latest state, which includes uncommitted changes. Readers still see the
@@ -384,6 +424,10 @@ func (t *topicTable) addChange(e *entry) error {
 			onCommit.assignSettings(firstPartition, t.partitionsOf(firstPartition, inLatest), change)
 		case Delete:
 			t.addDeletion(e, onCommit, Topic{ch.Name, t.partitionsOf(firstPartition, inLatest)})
+		case opRename:
+			if err := (renamer{t}).add(e, onCommit, firstPartition, ch); err != nil {
+				return err
+			}
 		}
 	}
 	t.insertTopics(counters, created)
@@ -400,31 +444,34 @@ func (t *topicTable) addDeletion(e *entry, edit *topicEdit, topic Topic) {
 		e.deletedPartitions = map[uint32]uint32{}
 	}
 	for i, n := range topic.Partitions {
-		e.deletedPartitions[n] = partitionNameHash(topic.Name, i)
+		e.deletedPartitions[n] = partitionNameHash(FormerName(topic.Name), i)
 	}
 	counters := t.counters.change(e)
 	counters.topics--
 	counters.partitions -= len(topic.Partitions)
+	counters.countHidden(topic.Name, -len(topic.Partitions))
+	if isHidden(topic.Name) && t.policies.policy(topic.Partitions[0]).Tiering.Enabled {
+		counters.tieredPurges++
+	}
 }
 
 // maxChangeBytes is an upper bound for the encoded size of one topic change: a name, and a value for each setting.
 const maxChangeBytes = 2 << 10
 
 // appendChange encodes the change of one topic for a log entry. dst must already contain the entry's header.
-func appendChange(dst []byte, op Op, name string, newPartitions int, change settings) []byte {
-	dst = append(dst, byte(op), byte(len(name)))
-	dst = append(dst, name...)
-	return change.appendTo(binary.LittleEndian.AppendUint16(dst, uint16(newPartitions)))
+func appendChange(dst []byte, ch *loggedChange) []byte {
+	dst = append(append(dst, byte(ch.Op), byte(len(ch.Name))), ch.Name...)
+	dst = ch.settings.appendTo(binary.LittleEndian.AppendUint16(dst, uint16(ch.Partitions)))
+	if ch.Op == opRename {
+		dst = append(append(dst, byte(len(ch.newName))), ch.newName...)
+	}
+	return dst
 }
 
-// Deletes reports whether the control entry with this body deletes a topic with this name, or any topic if the name is
-// empty.
+// Deletes reports whether the control entry with this body deletes or hides a topic with this name, or any topic if the
+// name is empty. The purge of a hidden topic does not count.
 func Deletes(body []byte, topic string) bool {
-	if len(body) == 0 || body[0] != controlChange {
-		return false
-	}
-	_, changes, err := parseChanges(body)
-	return err == nil && slices.ContainsFunc(changes, func(ch loggedChange) bool {
+	return slices.ContainsFunc(ChangesIn(body), func(ch Change) bool {
 		return ch.Op == Delete && (ch.Name == topic || topic == "")
 	})
 }
@@ -435,12 +482,18 @@ type loggedChange struct {
 	Name       string
 	Partitions uint32 // number of new partitions
 	settings   settings
+	newName    string // of a rename
 }
 
 // valid reports whether the operation has the fields that it needs, and no others.
 func (ch *loggedChange) valid() bool {
 	altered := ch.settings != settings{}
+	if isHidden(ch.Name) && ch.Op != Delete && ch.Op != opRename {
+		return false
+	}
 	switch ch.Op {
+	case opRename:
+		return ch.Partitions == 0 && isHidden(ch.Name) != isHidden(ch.newName)
 	case Create:
 		return ch.Partitions > 0 && ch.Partitions <= MaxPartitions && !ch.settings.unsets()
 	case Delete:
@@ -461,7 +514,10 @@ func parseChanges(body []byte) (first uint32, changes []loggedChange, err error)
 	nextPartition := uint64(first)
 	previousName := ""
 	for d.Len() > 0 {
-		ch := loggedChange{Op(d.Byte()), readName(&d, d.Byte()), uint32(d.Uint16()), readSettings(&d)}
+		ch := loggedChange{Op(d.Byte()), readName(&d, d.Byte()), uint32(d.Uint16()), readSettings(&d), ""}
+		if ch.Op == opRename {
+			ch.newName = readName(&d, d.Byte())
+		}
 		if !ch.valid() || ch.Name <= previousName {
 			d.Fail("invalid change")
 		}
@@ -475,10 +531,10 @@ func parseChanges(body []byte) (first uint32, changes []loggedChange, err error)
 	return first, changes, nil
 }
 
-// readName decodes a topic name of the given length. The reader fails if the name is invalid.
+// readName decodes a topic name of the given length, which may be hidden. The reader fails if the name is invalid.
 func readName(d *field.Reader, length byte) string {
 	name := string(d.Bytes(uint64(length)))
-	if CheckName(name) != nil {
+	if CheckName(FormerName(name)) != nil {
 		d.Fail("invalid name")
 	}
 	return name

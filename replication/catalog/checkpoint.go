@@ -245,12 +245,13 @@ type checkpointCursor struct {
 // caller must append it before any other entry, or else begin a new checkpoint. The body is about maxBytes long, but a
 // topic is never split, and one with 10,000 partitions may take 200 KB.
 //
-// The body is nil while a proposed batch or topic change has not been passed to [Catalog.Add] yet. Try again later.
+// The body is nil while a proposed batch or topic change has not been passed to [Catalog.Add] yet, and while a topic's
+// rename is uncommitted. Try again later.
 func (c *Catalog) CheckpointPart(first bool, maxBytes int) (body []byte, last bool) {
-	if len(c.topics.reservedEndOffsets) > 0 || c.topics.changeInFlight {
+	if len(c.topics.reservedEndOffsets) > 0 || c.topics.proposed.changeInFlight || len(c.topics.renamed.byFirst) > 0 {
 		return nil, false
 	}
-	cursor := &c.cursor
+	cursor := &c.log.cursor
 	if first {
 		*cursor = checkpointCursor{}
 	}

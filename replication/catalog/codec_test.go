@@ -20,10 +20,10 @@ import (
 var altered = settingsOf(set(RetentionMillis, "-1"), set(CleanupPolicy, "compact"), unset(DeleteRetentionMillis))
 
 var goldenChanges = []loggedChange{
-	{Delete, "clicks", 0, settings{}},
-	{Create, "orders", 4, settings{}},
-	{Grow, "users", 1, settings{}},
-	{Alter, "views", 0, altered},
+	{Delete, "clicks", 0, settings{}, ""},
+	{Create, "orders", 4, settings{}, ""},
+	{Grow, "users", 1, settings{}, ""},
+	{Alter, "views", 0, altered, ""},
 }
 
 var goldenTombstones = watermark.NewPerTopic(100, watermark.Exception{Topic: 3, Index: 30})
@@ -42,7 +42,7 @@ var update = flag.Bool("update", false, "write the golden files")
 func reencode(first uint32, changes []loggedChange) []byte {
 	body := []byte{controlChange, byte(first), byte(first >> 8), byte(first >> 16), byte(first >> 24)}
 	for i := range changes {
-		body = appendChange(body, changes[i].Op, changes[i].Name, int(changes[i].Partitions), changes[i].settings)
+		body = appendChange(body, &changes[i])
 	}
 	return body
 }
@@ -97,6 +97,8 @@ func TestGolden(t *testing.T) {
 	for name, body := range map[string][]byte{"changes": changes, "first_part": first.encode(), "last_part": last.encode(),
 		"transactions": goldenTransactions().take(2, 1000), "forget": aborted.EncodeForgetAborts(200), "objects": goldenObjects(), "garbage-collection": encodeGC(150),
 		"bucket": goldenBucketState.appendTo([]byte{controlBucket}), "promoted_part": promoted.encode(), "default-retention": retention.Encode(), "term": term.Encode(),
+		"config":      goldenConfig.encode(),
+		"hide":        reencode(12, []loggedChange{{opRename, "orders", 0, hiddenSince(1_800_000_000_000), HiddenName("orders", 7)}}),
 		"generation":  Generation{Current: 300, Incomplete: true}.appendTo([]byte{controlGeneration}),
 		"removals":    EncodeStarts([]Start{{Partition: 0, Offset: 400, GlobalEnd: 1000}, {Partition: 7, Offset: 250}}),
 		"direct_part": (&checkpointPart{level: DirectLevel, generation: Generation{Current: 300}}).encode(),
@@ -256,7 +258,8 @@ func FuzzAdd(f *testing.F) {
 	whole, _ := fuzzed(f)
 	body, last := whole.CheckpointPart(false, 1000)
 	require.True(f, last)
-	f.Add(reencode(7, []loggedChange{{Delete, "a", 0, settings{}}, {Create, "d", 4, settings{}}, {Grow, "b", 3, settings{}}}), body)
+	f.Add(reencode(7, []loggedChange{{Delete, "a", 0, settings{}, ""}, {Create, "d", 4, settings{}, ""}, {Grow, "b", 3, settings{}, ""}}), body)
+	f.Add(reencode(7, []loggedChange{{opRename, "a", 0, hiddenSince(1), HiddenName("a", 1)}}), goldenConfig.encode())
 	e := appendTo(f, whole, 2, 3)
 	f.Add(body, e.Body)
 	f.Add(goldenTransactions().take(2, 1000), body)

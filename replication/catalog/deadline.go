@@ -6,17 +6,20 @@ package catalog
 // maxRememberedDeletions limits the number of deleted partitions whose segment.ms the catalog remembers.
 const maxRememberedDeletions = 100_000
 
-// rememberSegmentMillis remembers the segment.ms of a partition that is being deleted, if it is below the default,
-// because the cleaner must erase the partition's records within that time. The caller holds the lock.
+// rememberSegmentMillis remembers the time that the cleaner has for erasing the records of a partition that is being
+// deleted, if it is below the default segment.ms. The caller holds the lock.
 func (t *topicTable) rememberSegmentMillis(partition uint32) {
-	policy := t.policies.byPartition[partition]
-	if policy == nil || policy.SegmentMillis >= t.policies.defaults.SegmentMillis {
+	millis := t.policies.erasureMillis(partition)
+	if t.policies.settings(partition).value(hiddenAt) != "" {
+		millis -= undoMillis(millis)
+	}
+	if millis == t.policies.defaults.SegmentMillis {
 		return
 	}
 	if len(t.deletedSegmentMillis) >= maxRememberedDeletions {
 		clear(t.deletedSegmentMillis) // limits the memory; the forgotten partitions get the default segment.ms
 	}
-	t.deletedSegmentMillis[partition] = policy.SegmentMillis
+	t.deletedSegmentMillis[partition] = millis
 }
 
 // Deleted reports whether a partition's deletion is committed. It also returns the former topic's segment.ms, within
@@ -27,7 +30,7 @@ func (r *Reader) Deleted(partition uint32) (segmentMillis int64, deleted bool) {
 	defer r.mu.RUnlock()
 	// Partition numbers are issued in order, and are never reused.
 	wasCreated := r.log.fullyLoaded() && partition < r.topics.counters.committed.nextPartition
-	return r.topics.deletedSegmentMillis[partition], wasCreated && r.topics.get(partition, inCommitted) == nil
+	return r.topics.deletedSegmentMillis[partition], wasCreated && partitionFor(r, partition) == nil
 }
 
 // ShrinkingPartitions returns the non-empty partitions that may be smaller than the sum of their appends, because their

@@ -77,7 +77,7 @@ func (r *Reader) ImportSource(topic string) (source string, importing bool) {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
 	first, exists := r.topics.find(topic, inCommitted)
-	if !exists {
+	if !exists || isHidden(topic) {
 		return "", false
 	}
 	for v := range r.topics.policies.settings(first).all() {
@@ -93,7 +93,7 @@ func (r *Reader) Imported() (partitions []uint32) {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
 	for n, t := range r.topics.policies.byPartition {
-		if t.Importing || t.ImportEnd > 0 {
+		if (t.Importing || t.ImportEnd > 0) && partitionFor(r, n) != nil {
 			partitions = append(partitions, n)
 		}
 	}

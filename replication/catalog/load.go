@@ -177,5 +177,6 @@ func (s *topicIndex) loadOf(at int, baseline map[uint32]appended, seconds float6
 			l.BytesPerSecond += float64(u.bytes-b.bytes) / seconds
 		}
 	}
-	return l, s.get(first, inCommitted) != nil
+	p := s.get(first, inCommitted)
+	return l, p != nil && p.hidden&inCommitted == 0
 }

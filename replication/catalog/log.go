@@ -23,6 +23,7 @@ type logTable struct {
 	// a topic. All parts of the catalog must commit such an entry before any part commits a later one.
 	metadataChanges queue[uint64]
 	state           versioned[logState] // the term, level and checkpoint, both committed and uncommitted
+	cursor          checkpointCursor    // how much of the current checkpoint this leader has written
 }
 
 // logState describes the log after one entry: its Raft term, its format level, and the progress of checkpoints. A

@@ -30,13 +30,21 @@ func FirstPartitionIn(body []byte, topic string) (partition uint32, found bool) 
 }
 
 // ChangesIn returns the changes of topics that the control entry with this body makes. Only their Op and Name are set.
+// Hiding a topic counts as its deletion, so a purge is left out. The Name of an Undelete is the new one.
 func ChangesIn(body []byte) (changes []Change) {
 	if len(body) == 0 || body[0] != controlChange {
 		return nil
 	}
 	_, logged, _ := parseChanges(body) // a malformed entry has no changes
 	for _, ch := range logged {
-		changes = append(changes, Change{Op: ch.Op, Name: ch.Name})
+		switch {
+		case ch.Op == opRename && isHidden(ch.newName):
+			changes = append(changes, Change{Op: Delete, Name: ch.Name})
+		case ch.Op == opRename:
+			changes = append(changes, Change{Op: Undelete, Name: ch.newName})
+		case !isHidden(ch.Name):
+			changes = append(changes, Change{Op: ch.Op, Name: ch.Name})
+		}
 	}
 	return changes
 }

@@ -98,7 +98,7 @@ func (r ObjectReader) Unknown(ids []repository.TieredID, index uint64) ([]reposi
 
 // Describe returns a description of a tiered object for messages, such as "offsets 0 to 99 of orders/2".
 func (r ObjectReader) Describe(o *Object) string {
-	t, exists := (&Reader{r.tables}).TopicOf(o.Partition)
+	t, exists := (&Reader{r.tables, true}).TopicOf(o.Partition)
 	if !exists {
 		return "records of a deleted topic"
 	}

@@ -23,6 +23,7 @@ type partition struct {
 	// Throughput is measured in numbered periods. period is the last one in which a batch arrived, modulo 2^16.
 	period uint16
 	exists views // flags: whether the partition exists as of the committed entries, and as of all entries
+	hidden views // flags: in which of these states its topic is hidden
 }
 
 // existsIn reports whether the partition exists in the given state of the catalog, such as the committed one.

@@ -33,6 +33,14 @@ func newPolicies(defaults Policy) policies {
 	}
 }
 
+// setDefaults changes the policy of topics without settings, and with it the policies of all others.
+func (p *policies) setDefaults(defaults Policy) {
+	p.defaults = settings{}.policy(defaults)
+	for s, t := range p.distinct {
+		t.Policy = s.policy(p.defaults)
+	}
+}
+
 // settings returns the settings of a partition's topic.
 func (p *policies) settings(partition uint32) settings {
 	if t := p.byPartition[partition]; t != nil {
@@ -47,6 +55,11 @@ func (p *policies) policy(partition uint32) *Policy {
 		return &t.Policy
 	}
 	return &p.defaults
+}
+
+// erasureMillis returns the time within which the records of a partition must be erased after its deletion.
+func (p *policies) erasureMillis(partition uint32) int64 {
+	return min(p.policy(partition).SegmentMillis, p.defaults.SegmentMillis)
 }
 
 // set assigns topic settings to a partition. Partitions with equal settings share one reference-counted copy. Empty
@@ -98,7 +111,7 @@ func (p *policies) alter(a *alteration) {
 func (r *Reader) Policy(partition uint32) (p Policy, start uint64, exists bool) {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
-	if r.topics.get(partition, inCommitted) == nil {
+	if partitionFor(r, partition) == nil {
 		return Policy{}, 0, false
 	}
 	return *r.topics.policies.policy(partition), *r.topics.logStartOffset(partition), true
@@ -182,7 +195,7 @@ func (r *Reader) Settings(topic string) (values []SettingValue, exists bool) {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
 	first, exists := r.topics.find(topic, inCommitted)
-	if !exists {
+	if !exists || isHidden(topic) {
 		return nil, false
 	}
 	return slices.Collect(r.topics.policies.settings(first).public()), true

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"slices"
 
 	"github.com/zue-log/zue/storage/batch"
 )
@@ -387,8 +388,9 @@ func (t *producerTable) checkWithoutState(partition uint32, h *batch.Header) err
 		return nil
 	}
 	maybeEvicted := issueOrder < t.neverEvictedFrom(producerPartition{h.ProducerID, partition})
-	former := t.stateBeforeRecreation(producerPartition{h.ProducerID, partition})
-	if maybeEvicted || former.isContinuedBy(h) || t.followsLostBatches(&former, h) {
+	ruledOut := func(former producer) bool { return !t.followsLostBatches(&former, h) }
+	maybeLost := !slices.ContainsFunc(t.formerStates(producerPartition{h.ProducerID, partition}), ruledOut)
+	if maybeEvicted || maybeLost || t.continuesFormerTopic(partition, h) {
 		return nil
 	}
 	return sequenceError(h, ErrGap, ": the producer has appended nothing yet")
@@ -403,6 +405,8 @@ func (t *producerTable) checkNextBatch(p *producer, h *batch.Header) error {
 		return nil
 	case h.ProducerEpoch < p.epoch:
 		return sequenceError(h, ErrFenced, " (epoch %d, not %d)", p.epoch, h.ProducerEpoch)
+	case p.isBefore(h) && t.continuesFormerTopic(p.partition, h): // the topic was hidden in between
+		return nil
 	case h.ProducerEpoch > p.epoch && h.BaseSequence != 0:
 		return sequenceError(h, ErrGap, ": epoch %d starts with sequence 0", h.ProducerEpoch)
 	case h.ProducerEpoch > p.epoch, h.BaseSequence == next:

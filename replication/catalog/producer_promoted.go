@@ -35,10 +35,7 @@ func (t *producerTable) followsLostBatches(p *producer, h *batch.Header) bool {
 	if p.last().index > t.lastPromotedIndex() {
 		return false // the producer has already continued
 	}
-	if h.ProducerEpoch != p.epoch {
-		return h.ProducerEpoch > p.epoch
-	}
-	return sequenceDistance(p.nextSequence(), h.BaseSequence) > 0
+	return p.isBefore(h)
 }
 
 // mayHaveSkipped reports whether a promotion may have let a producer skip sequence numbers before its oldest remembered

@@ -41,15 +41,27 @@ func (t *producerTable) markDeleted(nameHashes map[uint32]uint32) {
 	t.states = slices.DeleteFunc(t.states, replaced)
 }
 
-// stateBeforeRecreation returns the state that a producer had in the same partition before the topic was deleted and
-// created again. The result may have no batches.
-func (t *producerTable) stateBeforeRecreation(k producerPartition) producer {
+// formerStates returns the states that a producer has in the same partition of other topics of the same name, which are
+// now hidden or deleted. The last one may have no batches.
+func (t *producerTable) formerStates(k producerPartition) (states []producer) {
 	topic, found := t.topics.topicOf(k.partition, inLatest)
 	if !found {
-		return producer{}
+		return []producer{{}}
 	}
-	nameHash := partitionNameHash(topic.Name, slices.Index(topic.Partitions, k.partition))
-	return t.latest(deletedPair(k.id, nameHash))
+	index := slices.Index(topic.Partitions, k.partition)
+	for hidden := range (renamer{t.topics}).hidden(topic.Name + "~") {
+		if index < len(hidden.Partitions) {
+			states = append(states, t.latest(producerPartition{k.id, hidden.Partitions[index]}))
+		}
+	}
+	return append(states, t.latest(deletedPair(k.id, partitionNameHash(topic.Name, index))))
+}
+
+// continuesFormerTopic reports whether a batch continues one of its producer's formerStates.
+func (t *producerTable) continuesFormerTopic(partition uint32, h *batch.Header) bool {
+	return slices.ContainsFunc(t.formerStates(producerPartition{h.ProducerID, partition}), func(p producer) bool {
+		return p.isContinuedBy(h)
+	})
 }
 
 // isContinuedBy reports whether a batch follows or repeats one of the producer's last batches.
@@ -61,4 +73,12 @@ func (p *producer) isContinuedBy(h *batch.Header) bool {
 		return b.baseSequence == h.BaseSequence
 	})
 	return repeats || h.BaseSequence == p.nextSequence()
+}
+
+// isBefore reports whether a batch is from later than the one that follows the producer's last batch.
+func (p *producer) isBefore(h *batch.Header) bool {
+	if h.ProducerEpoch != p.epoch {
+		return h.ProducerEpoch > p.epoch
+	}
+	return sequenceDistance(p.nextSequence(), h.BaseSequence) > 0
 }

@@ -5,7 +5,10 @@ import "github.com/zue-log/zue/replication/watermark"
 // Reader shows the committed state of a [Catalog], and cannot change it. It is safe for concurrent use, and so are the
 // readers of single tables that it returns. Each call sees all tables after the same entry, but the catalog may advance
 // between two calls.
-type Reader struct{ *tables }
+type Reader struct {
+	*tables
+	skipsHidden bool // see [Reader.Visible]
+}
 
 // Clock returns the reader for the ages of entries.
 func (r *Reader) Clock() ClockReader { return ClockReader{r.tables} }
@@ -60,16 +63,20 @@ func (r *Reader) Lookup(name string) (Topic, bool) {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
 	first, found := r.topics.find(name, inCommitted)
-	if !found {
+	if !found || isHidden(name) {
 		return Topic{}, false
 	}
 	return Topic{name, r.topics.partitionsOf(first, inCommitted)}, true
 }
 
-// TopicOf returns the committed topic to which a partition belongs, and whether there is one.
+// TopicOf returns the committed topic to which a partition belongs, and whether there is one. A hidden topic has its
+// [HiddenName].
 func (r *Reader) TopicOf(partition uint32) (Topic, bool) {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
+	if partitionFor(r, partition) == nil {
+		return Topic{}, false
+	}
 	return r.topics.topicOf(partition, inCommitted)
 }
 
@@ -80,29 +87,30 @@ func (r *Reader) List(afterName string, limit int) []Topic {
 	defer r.mu.RUnlock()
 	var topics []Topic
 	for i := r.topics.after(afterName); i < len(r.topics.sorted) && len(topics) < limit; i++ {
-		if first := r.topics.sorted[i].firstPartition; r.topics.get(first, inCommitted) != nil {
+		first := r.topics.sorted[i].firstPartition
+		if p := r.topics.get(first, inCommitted); p != nil && p.hidden&inCommitted == 0 {
 			topics = append(topics, Topic{string(r.topics.name(i)), r.topics.partitionsOf(first, inCommitted)})
 		}
 	}
 	return topics
 }
 
-// Counts returns the number of topics, and of all their partitions.
+// Counts returns the number of topics that are not hidden, and of all their partitions.
 func (r *Reader) Counts() (topics, partitions int) {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
 	s := &r.topics.counters.committed
-	return s.topics, s.partitions
+	return s.topics - s.hiddenTopics, s.partitions - s.hiddenPartitions
 }
 
-// TopicsVersion returns a number that grows when partitions are created or deleted. It is not 0.
+// TopicsVersion returns a number that grows when partitions are created, hidden, undeleted or deleted. It is not 0.
 func (r *Reader) TopicsVersion() uint64 {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
 	s := &r.topics.counters.committed
 	// Partition numbers are never reused, so nextPartition counts all partitions that were ever created.
 	deleted := uint64(s.nextPartition) - uint64(s.partitions)
-	return uint64(s.nextPartition) + deleted
+	return uint64(s.nextPartition) + deleted + s.renames
 }
 
 // Usage returns the offsets and cumulative size of a partition. The error wraps [ErrUnknown] if the partition does not

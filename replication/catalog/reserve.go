@@ -1,11 +1,11 @@
 package catalog
 
 // EndOffset returns the offset that a partition's next batch will get. It counts uncommitted batches, and those that
-// the leader has proposed but not written yet. The error wraps [ErrUnknown] if the partition does not exist, or if the
-// deletion of its topic is in flight.
+// the leader has proposed but not written yet. The error wraps [ErrUnknown] if the partition does not exist or is hidden,
+// or if the deletion of its topic is in flight.
 func (c *Catalog) EndOffset(partition uint32) (uint64, error) {
 	p := c.topics.get(partition, inLatest)
-	if p == nil {
+	if p == nil || p.hidden&inLatest != 0 {
 		return 0, ErrUnknown
 	}
 	if len(c.topics.reservedEndOffsets) > 0 {
@@ -18,7 +18,7 @@ func (c *Catalog) EndOffset(partition uint32) (uint64, error) {
 // changed an existing topic's settings, or 0. If the leader has proposed a topic change that is not in the log yet, it
 // returns the next entry's index, so that the settings already count as changed.
 func (c *Catalog) SettingsIndex() uint64 {
-	if c.topics.changeInFlight {
+	if c.topics.proposed.changeInFlight {
 		return c.log.nextIndex
 	}
 	return c.topics.counters.latest().settingsIndex

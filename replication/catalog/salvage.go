@@ -1,7 +1,6 @@
 package catalog
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"maps"
@@ -326,7 +325,17 @@ func (s *Salvager) createRecoveredTopics(e *entry, counters *topicCounters) (nam
 			onCommit.altered = append(onCommit.altered, alteration{n, []uint32{n}, direct.settings()})
 		}
 	}
-	slices.SortFunc(created, func(a, b Topic) int { return cmp.Compare(a.Name, b.Name) })
+	// A lost entry may have undeleted a hidden topic, which the new cluster would purge.
+	hider := renamer{topics}
+	for t := range hider.hidden("") {
+		first := t.Partitions[0]
+		r := rename{e.Index, t.Name, fmt.Sprintf("recovered-%d", first), t.Partitions}
+		if _, taken := topics.find(r.to, inLatest); !taken {
+			hider.queue(e, onCommit, r, topics.policies.settings(first).undeleted(r.from, r.to))
+			names = append(names, r.to)
+		}
+	}
+	slices.SortFunc(created, compareNames)
 	topics.insertTopics(counters, created)
 	return names
 }

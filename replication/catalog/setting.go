@@ -66,6 +66,18 @@ const Storage Setting = ValueSchemaValidation + 1
 // replicationFactor is a hidden setting, which only [Change.ReplicationFactor] sets. It needs [SafeDefaultsLevel].
 const replicationFactor Setting = Storage + 1
 
+// DeletionProtection is Zue's setting that keeps clients from deleting or trimming a topic. It needs
+// [SafeDefaultsLevel].
+const DeletionProtection Setting = replicationFactor + 1
+
+// Hidden settings of topics that were deleted so that they can be undeleted. They need [SafeDefaultsLevel].
+const (
+	// hiddenAt is the time of the deletion, in milliseconds since 1970. Only hidden topics have it.
+	hiddenAt Setting = DeletionProtection + 1 + iota
+	// renames counts how often the topic was undeleted under another name.
+	renames
+)
+
 // MaxValue is the maximum length of a setting's value, in bytes. Only lists of replicas can reach it.
 const MaxValue = 100
 

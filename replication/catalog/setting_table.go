@@ -195,6 +195,10 @@ var settingInfos = [...]settingInfo{
 		meaning: "local: records are on the disks of all nodes. direct: Kafka's producers write them to the bucket, " +
 			"through any node. It can be set only when the topic is created.",
 	},
+	DeletionProtection: {
+		name: "deletion.protection", values: booleans, kafkaDefault: "false",
+		meaning: "Nobody can delete the topic or trim its partitions. Retention and compaction still apply.",
+	},
 
 	// These settings are accepted for compatibility with Kafka. The catalog only stores them.
 	14: {
@@ -265,6 +269,8 @@ var settingInfos = [...]settingInfo{
 		name: "the entry that turned compaction on", hidden: true, values: int64s(0), kafkaDefault: "0",
 	},
 	frozenTombstones: {name: "the frozen limit for tombstones", hidden: true, values: int64s(0), kafkaDefault: "0"},
+	hiddenAt:         {name: "the time of the deletion", hidden: true, values: int64s(0), kafkaDefault: "0"},
+	renames:          {name: "the number of renames", hidden: true, values: int64s(0), kafkaDefault: "0"},
 	replicationFactor: {
 		name: "the replication factor", hidden: true, values: int32s(1, math.MaxUint16), kafkaDefault: "0",
 		apply: func(p *Policy, value string) {

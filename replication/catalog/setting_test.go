@@ -76,7 +76,7 @@ func TestLargestSettings(t *testing.T) {
 		all = append(all, set(s, longest))
 	}
 	name := strings.Repeat("n", MaxName)
-	require.Less(t, len(appendChange(nil, Create, name, 1, settingsOf(all...))), maxChangeBytes)
+	require.Less(t, len(appendChange(nil, &loggedChange{Create, name, 1, settingsOf(all...), ""})), maxChangeBytes)
 
 	c := New(20, DefaultPolicy)
 	change(t, c, changeOf(Create, name, 2, all))

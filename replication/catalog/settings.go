@@ -47,6 +47,22 @@ func (s settings) public() iter.Seq[SettingValue] {
 	}
 }
 
+// number returns the value of a numeric setting, or 0 if it is not set.
+func (s settings) number(setting Setting) int64 {
+	n, _ := strconv.ParseInt(s.value(setting), 10, 64) // stored values are always valid
+	return n
+}
+
+// value returns the value of a setting, or "" if it is not set.
+func (s settings) value(setting Setting) string {
+	for v := range s.all() {
+		if v.Setting == setting {
+			return v.Value
+		}
+	}
+	return ""
+}
+
 // settingTable holds decoded topic settings, indexed by [Setting]. The elements for missing settings are zero.
 type settingTable [lastSetting + 1]SettingValue
 
@@ -102,9 +118,10 @@ func (s settings) resolve(ch *Change, hasObjects bool, defaults Policy) (setting
 	if ch.ReplicationFactor > 0 {
 		change[replicationFactor] = replicationFactor.withNumber(uint64(ch.ReplicationFactor))
 	}
-	// Replace removes every setting that the request does not mention, except for the one that cannot change.
+	// Replace removes every setting that the request does not mention, except for the one that cannot change, and
+	// the protection, which only a request that names it turns off.
 	for v := range s.public() {
-		if ch.Op == Replace && !change.has(v.Setting) && v.Setting != Storage {
+		if ch.Op == Replace && !change.has(v.Setting) && v.Setting != Storage && v.Setting != DeletionProtection {
 			change[v.Setting] = SettingValue{Setting: v.Setting, Op: Unset}
 		}
 	}

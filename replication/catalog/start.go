@@ -114,7 +114,7 @@ var ErrSettingsChanged = errors.New("the settings of a topic have changed")
 // [MaxStarts] offsets, it fails with storage.ErrTooLarge.
 //
 // For a client's DeleteRecords, pass 0 as settingsVersion. The proposal then fails with [ErrUnknown] if a partition
-// does not exist, or with a *storage.OffsetError if an offset is beyond the partition's end.
+// does not exist, with [ErrProtected], or with a *storage.OffsetError if an offset is beyond the partition's end.
 //
 // Retention must not apply offsets that it has computed from outdated settings. So it reads
 // [Reader.AppliedSettingsIndex] first, and passes that value plus 1 (to avoid 0) as settingsVersion. The proposal then
@@ -150,10 +150,15 @@ func AdvanceLogStarts(settingsVersion uint64, starts ...Start) *Proposal {
 
 // checkStarts checks that each new log start offset is for an existing partition, and does not exceed its end offset.
 func (c *Catalog) checkStarts(starts []Start) error {
+	pending := c.topics.uncommitted()
 	for _, s := range starts {
 		end, err := c.EndOffset(s.Partition)
 		if err != nil {
 			return err
+		}
+		topic, _ := c.topics.topicOf(s.Partition, inLatest)
+		if pending.settings(topic.Partitions[0]).value(DeletionProtection) == "true" {
+			return protectedError(topic.Name)
 		}
 		if s.Offset > end {
 			return &storage.OffsetError{Offset: s.Offset, End: end}

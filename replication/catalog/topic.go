@@ -39,18 +39,23 @@ type topicTable struct {
 
 	// The effects of entries that the leader has proposed, but not yet written to the log.
 	reservedEndOffsets map[uint32]uint64 // end offsets of partitions
-	changeInFlight     bool              // an entry that changes topics is in flight
-	deleting           []uint32          // partitions that it deletes
+	proposed           struct {
+		changeInFlight bool     // an entry that changes topics is in flight
+		deleting       []uint32 // partitions that it deletes or hides
+	}
 
 	cursor topicCursor // how far the current metadata snapshot has come
 }
 
 // topicCounters holds the counters and other small values that describe all topics together.
 type topicCounters struct {
-	nextPartition      uint32 // number of the next new partition
-	topics, partitions int
-	settingsIndex      uint64         // index of the last entry that changed the settings of an existing topic
-	formerClusters     formerClusters // former clusters from which the log was restored
+	nextPartition                  uint32 // number of the next new partition
+	topics, partitions             int    // including the hidden ones
+	hiddenTopics, hiddenPartitions int
+	renames                        uint64         // how many this catalog has seen
+	tieredPurges                   uint64         // likewise, for purges of hidden topics that were tiered
+	settingsIndex                  uint64         // index of the last entry that changed the settings of an existing topic
+	formerClusters                 formerClusters // former clusters from which the log was restored
 }
 
 // takePartitionNumbers allocates the next count cluster-wide partition numbers.
@@ -77,6 +82,7 @@ type addedBatch struct {
 type topicEdit struct {
 	created, deleted []uint32 // partitions
 	deletedTopics    []uint32 // first partitions of the deleted topics
+	renames          []rename
 	altered          []alteration
 	starts           []Start // new log start offsets, capped at the end offsets
 }
@@ -200,6 +206,10 @@ func (t *topicTable) insertTopics(s *topicCounters, created []Topic) {
 	defer t.mu.Unlock()
 	t.insert(created)
 	s.topics += len(created)
+	for _, topic := range created { // those of a checkpoint may be hidden
+		s.countHidden(topic.Name, len(topic.Partitions))
+		renamer{t}.mark(topic.Partitions, inCommitted|inLatest, topic.Name)
+	}
 }
 
 // commit makes the batches and topic changes up to index visible, and wakes the readers that wait for them.
@@ -239,6 +249,7 @@ func (t *topicTable) commitEdit(edit *topicEdit) {
 		t.policies.set(n, settings{})
 		t.waiters.wakePartition(n)
 	}
+	renamer{t}.commit(edit.renames)
 	for i := range edit.altered {
 		t.policies.alter(&edit.altered[i])
 	}
@@ -248,7 +259,7 @@ func (t *topicTable) commitEdit(edit *topicEdit) {
 	}
 	// Removing deleted topics from the name index visits all topics, so wait until many have accumulated.
 	live := t.counters.latest().topics
-	if dead := len(t.sorted) - live; len(edit.deleted) > 0 && dead > 64+live/64 {
+	if dead := len(t.sorted) - live; len(edit.deleted)+len(edit.renames) > 0 && dead > 64+live/64 {
 		t.prune()
 	}
 }
@@ -266,8 +277,15 @@ func (t *topicTable) truncate(index uint64) {
 	}
 	for _, edit := range t.edits.truncate(index) {
 		t.unmarkDeleted(edit.deleted)
+		renamer{t}.undo(edit.renames)
 		for _, n := range edit.created {
 			t.remove(n)
+		}
+	}
+	t.renamed = pendingRenames{}
+	for edit := range t.edits.all() {
+		for _, r := range edit.renames {
+			t.renamed.add(r)
 		}
 	}
 	t.counters.truncate(index)
@@ -319,6 +337,7 @@ func (t *topicTable) latestUsage(number uint32, pending uncommitted) Usage {
 type topicCursor struct {
 	lastName string
 	finished bool
+	missed   []uint32 // first partitions of the topics that were renamed to a name up to lastName since the last part
 }
 
 // checkpoint adds as many topics as fit to d, including their uncommitted changes. d is the next part of a checkpoint,
@@ -334,6 +353,27 @@ func (t *topicTable) checkpoint(d *checkpointDraft) {
 	}
 	pending := t.uncommitted()
 	var topic checkpointTopic
+	write := func(name string, firstPartition uint32) {
+		topic.name = name
+		topic.settings = pending.settings(firstPartition)
+		topic.partitions = t.partitionsOf(firstPartition, inLatest)
+		topic.usage = topic.usage[:0]
+		for _, n := range topic.partitions {
+			topic.usage = append(topic.usage, t.latestUsage(n, pending))
+		}
+		d.encodedTopics = appendTopic(d.encodedTopics, &topic)
+	}
+	// A catalog that is loading this checkpoint has ignored the rename of a topic that it did not know yet.
+	missed := t.cursor.missedTopics(&t.topicIndex)
+	t.cursor.missed = nil
+	for _, m := range missed {
+		if d.freeBytes() == 0 {
+			t.cursor.missed = append(t.cursor.missed, m.Partitions[0])
+			d.needsAnotherPart = true
+		} else {
+			write(m.Name, m.Partitions[0])
+		}
+	}
 	for i := t.after(t.cursor.lastName); i < len(t.sorted); i++ {
 		if d.freeBytes() == 0 {
 			d.needsAnotherPart = true
@@ -343,17 +383,21 @@ func (t *topicTable) checkpoint(d *checkpointDraft) {
 		if t.get(firstPartition, inLatest) == nil {
 			continue // the topic is deleted
 		}
-		topic.name = string(t.name(i))
-		topic.settings = pending.settings(firstPartition)
-		topic.partitions = t.partitionsOf(firstPartition, inLatest)
-		topic.usage = topic.usage[:0]
-		for _, n := range topic.partitions {
-			topic.usage = append(topic.usage, t.latestUsage(n, pending))
-		}
-		d.encodedTopics = appendTopic(d.encodedTopics, &topic)
-		t.cursor.lastName = topic.name
+		t.cursor.lastName = string(t.name(i))
+		write(t.cursor.lastName, firstPartition)
 	}
-	t.cursor.finished = true
+	t.cursor.finished = !d.needsAnotherPart
+}
+
+// missedTopics returns the topics that a rename has moved behind the cursor of the checkpoint, sorted by name.
+func (c *topicCursor) missedTopics(index *topicIndex) (missed []Topic) {
+	for _, first := range c.missed {
+		if topic, exists := index.topicOf(first, inLatest); exists && topic.Name <= c.lastName {
+			missed = append(missed, topic)
+		}
+	}
+	slices.SortFunc(missed, compareNames)
+	return slices.CompactFunc(missed, func(a, b Topic) bool { return a.Name == b.Name })
 }
 
 // checkpointBytes estimates the size of the topics in a metadata snapshot: their names, partitions and settings.
@@ -384,7 +428,9 @@ func (t *topicTable) addPart(e *entry) error {
 			pos = t.search(topic.name)
 		}
 		firstPartition, found := t.findFrom(pos, topic.name, inLatest)
-		pos++
+		if pos < len(t.sorted) && string(t.name(pos)) == topic.name {
+			pos++
+		}
 		if e.catalogLoading {
 			// Do this even for a known topic, whose hidden settings may have been computed from incomplete metadata.
 			onCommit.assignSettings(topic.partitions[0], topic.partitions, topic.settings)

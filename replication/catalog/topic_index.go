@@ -1,6 +1,7 @@
 package catalog
 
 import (
+	"cmp"
 	"slices"
 	"sort"
 )
@@ -20,6 +21,7 @@ type topicIndex struct {
 	// partitionLists has the partitions of each topic that has several, keyed by the first one. New partitions are only
 	// appended, so that readers can keep the slices.
 	partitionLists map[uint32][]uint32
+	renamed        pendingRenames // sorted has only the names from before these
 }
 
 // name returns the bytes of a topic's name.
@@ -79,8 +81,16 @@ func (s *topicIndex) find(name string, view views) (first uint32, found bool) {
 // or the latest one). pos is the name's first position in s.sorted. A name can occur several times, because deleted
 // topics stay in the list for a while.
 func (s *topicIndex) findFrom(pos int, name string, view views) (first uint32, found bool) {
+	var renamed pendingRenames
+	if view == inLatest {
+		renamed = s.renamed
+	}
+	if first, found = renamed.byName[name]; found && s.get(first, view) != nil {
+		return first, true
+	}
 	for ; pos < len(s.sorted) && string(s.name(pos)) == name; pos++ {
-		if first = s.sorted[pos].firstPartition; s.get(first, view) != nil {
+		first = s.sorted[pos].firstPartition
+		if _, hasOtherName := renamed.byFirst[first]; !hasOtherName && s.get(first, view) != nil {
 			return first, true
 		}
 	}
@@ -130,6 +140,8 @@ func (s *topicIndex) insert(created []Topic) {
 		old = at
 	}
 }
+
+func compareNames(a, b Topic) int { return cmp.Compare(a.Name, b.Name) }
 
 // grow adds the partitions with these numbers to the topic whose first partition has the number first.
 func (s *topicIndex) grow(first uint32, numbers []uint32) {

@@ -14,8 +14,8 @@ import (
 type TopicID [16]byte
 
 // topicIDPrefix begins every topic id. It ensures that no id equals one that Kafka reserves, and that no id begins with
-// '-' in base64.
-const topicIDPrefix = "zue\x00"
+// '-' in base64. A byte follows that counts how often the topic was undeleted under another name.
+const topicIDPrefix = "zue"
 
 // formerCluster is a cluster that owned this log before a restore, which always forms a cluster with a new id. The ids
 // of the topics that it created still contain its cluster id.
@@ -111,6 +111,7 @@ func (t *topicTable) topicID(first uint32) (id TopicID) {
 		cluster = former[i].cluster
 	}
 	copy(id[:], topicIDPrefix)
+	id[len(topicIDPrefix)] = byte(t.policies.settings(first).number(renames))
 	binary.BigEndian.PutUint32(id[4:], first)
 	binary.BigEndian.PutUint64(id[8:], cluster)
 	return id
@@ -122,7 +123,7 @@ func (r *Reader) LookupID(id TopicID) (Topic, bool) {
 	defer r.mu.RUnlock()
 	// Bytes 4 to 7 of an id hold the number of the topic's first partition.
 	t, found := r.topics.topicOf(binary.BigEndian.Uint32(id[4:]), inCommitted)
-	if !found || r.topics.topicID(t.Partitions[0]) != id {
+	if !found || isHidden(t.Name) || r.topics.topicID(t.Partitions[0]) != id {
 		return Topic{}, false
 	}
 	return t, true

@@ -95,7 +95,7 @@ type View struct {
 func (r *Reader) View(partition uint32) (View, error) {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
-	p := r.topics.get(partition, inCommitted)
+	p := partitionFor(r, partition)
 	switch {
 	case p != nil:
 		u := Usage{*r.topics.logStartOffset(partition), p.committed.endOffset, p.committed.bytes}

@@ -84,7 +84,7 @@ func (l *waiters) reached(w *Position) bool {
 	if p == nil {
 		return l.log.fullyLoaded() // while the catalog is loading, the partition may still appear
 	}
-	return p.committed.endOffset > w.Offset && !l.blockedByOpenTxn(w)
+	return p.hidden&inCommitted != 0 || p.committed.endOffset > w.Offset && !l.blockedByOpenTxn(w)
 }
 
 // blockedByOpenTxn reports whether w belongs to a read_committed reader that an open transaction blocks.

@@ -197,7 +197,7 @@ func (c *compactor) slowTopics() (found []SlowTopic) {
 		}
 	}
 	for id, reason := range reasons {
-		if topic, exists := c.catalog.TopicOf(id); exists {
+		if topic, exists := c.catalog.Visible().TopicOf(id); exists {
 			found = append(found, SlowTopic{topic.Name, reason})
 		}
 	}

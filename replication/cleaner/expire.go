@@ -62,12 +62,14 @@ type expiry struct {
 // catalog.AdvanceLogStarts checks that.
 //
 // The errors are those of storage.Log.PartitionEnds and catalog.ObjectReader.Live. The next call tries again.
-func (c *Cleaner) Expired(now int64) ([]catalog.Start, error) {
-	e := &c.expired
+func (c *Cleaner) Expired(now int64) ([]catalog.Start, error) { return c.expired.expireAll(now) }
+
+// expireAll applies the total retention to the local and the tiered records.
+func (e *expiry) expireAll(now int64) ([]catalog.Start, error) {
 	if err := e.expire(now); err != nil {
 		return nil, err
 	}
-	all, err := c.catalog.Objects().AllLive()
+	all, err := e.catalog.Objects().AllLive()
 	if err != nil {
 		return nil, err
 	}
@@ -76,7 +78,7 @@ func (c *Cleaner) Expired(now int64) ([]catalog.Start, error) {
 	}
 	// Return only the offsets that are ahead of their partition's current log start offset.
 	return e.pendingStarts(func(partition uint32) (uint64, bool) {
-		_, start, exists := c.catalog.Policy(partition)
+		_, start, exists := e.catalog.Policy(partition)
 		return start, exists
 	}), nil
 }

@@ -8,7 +8,7 @@ import (
 
 // Each node has its own configuration of how long data is kept, but the leader deletes for all nodes. So that a mistake
 // on one node cannot delete anything, the leader applies a limit only if a majority of the voters would delete at least
-// as much. docs/internals/retention-flags.md has the design.
+// as much. A value that is stored in the log needs no such agreement. See docs/internals/cluster-settings.md.
 
 // RetentionLimits are a node's settings that cause data to be deleted. Followers report theirs to the leader. The
 // leader applies its own limits only if a majority would delete at least as much, so that one misconfigured node cannot
@@ -89,8 +89,11 @@ func (c *Core) majorityReports(matches func(*Report) bool) bool {
 }
 
 // majorityAgrees reports whether this leader may apply the retention limit that the function selects. It may if a
-// majority of the voters are configured with the same limit or a lower one.
-func (c *Core) majorityAgrees(limit func(RetentionLimits) uint64) bool {
+// majority of the voters are configured with the same limit or a lower one, or if the log has a value for key.
+func (c *Core) majorityAgrees(key catalog.ConfigKey, limit func(RetentionLimits) uint64) bool {
+	if c.catalog.Reader().Config().Overrides(key) {
+		return c.err == nil && c.leads() && c.catalogIsCurrent()
+	}
 	own := limit(c.cfg.retentionLimits())
 	// 0 means no limit. That deletes nothing, so it needs no agreement.
 	return own == 0 || c.majorityReports(func(r *Report) bool {
@@ -103,17 +106,17 @@ func (c *Core) majorityAgrees(limit func(RetentionLimits) uint64) bool {
 // [Config.BackupRetention] or a shorter one. On a node without a bucket, which has nothing to delete, it is always
 // true.
 func (c *Core) MayPruneBucket() bool {
-	return c.majorityAgrees(func(l RetentionLimits) uint64 { return l.BucketKeepMillis })
+	return c.majorityAgrees(catalog.BucketKeep, func(l RetentionLimits) uint64 { return l.BucketKeepMillis })
 }
 
 // disputedDefaults returns which of its default retention.ms and retention.bytes this leader must not enforce. Each
 // node has its own defaults, and the leader enforces one only if a majority of the voters have reported the same limit
 // or a lower one.
 func (c *Core) disputedDefaults() (disputed []catalog.Setting) {
-	if !c.majorityAgrees(func(l RetentionLimits) uint64 { return l.Millis }) {
+	if !c.majorityAgrees(catalog.RetentionAge, func(l RetentionLimits) uint64 { return l.Millis }) {
 		disputed = append(disputed, catalog.RetentionMillis)
 	}
-	if !c.majorityAgrees(func(l RetentionLimits) uint64 { return l.Bytes }) {
+	if !c.majorityAgrees(catalog.RetentionSize, func(l RetentionLimits) uint64 { return l.Bytes }) {
 		disputed = append(disputed, catalog.RetentionBytes)
 	}
 	return disputed

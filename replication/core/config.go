@@ -148,6 +148,14 @@ func (c *Config) minLevel() catalog.Level {
 	return catalog.MinLevel
 }
 
+// awayTicks returns AwayTicks, unless the log has a value for it.
+func (c *Config) awayTicks(topics *catalog.Catalog) uint64 {
+	if stored := topics.Reader().Config(); stored.Overrides(catalog.MaxDowntime) {
+		return uint64(max(stored.Duration(catalog.MaxDowntime, 0)/c.Tick, 1))
+	}
+	return uint64(c.AwayTicks)
+}
+
 // hasBackup reports whether the log is continuously backed up.
 func (c *Config) hasBackup() bool { return c.BackedUpIndex != nil }
 

@@ -150,7 +150,9 @@ func (c *Core) CheckPromotion(mode catalog.PromotionMode) (CompleteLog, error) {
 // its catalog.
 func checkRetention(own catalog.DefaultRetention, topics *catalog.Catalog) error {
 	voters := topics.DefaultRetention()
-	if isRecorded := voters != (catalog.DefaultRetention{}); !isRecorded || !own.DeletesMoreThan(voters) {
+	stored := topics.Reader().Config()
+	deletesMore := stored.Retention(own).DeletesMoreThan(stored.Retention(voters))
+	if isRecorded := voters != (catalog.DefaultRetention{}); !isRecorded || !deletesMore {
 		return nil
 	}
 	return fmt.Errorf("%w, so it would delete data if it took over: restart it with %s",

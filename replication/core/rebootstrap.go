@@ -128,6 +128,9 @@ func Rebootstrap(
 	if !planted.Bug("same producer ids") { // always taken, except in tests that inject this bug
 		topics.Rebootstrap(rng.Uint32(), f.Level)
 	}
+	if f.Backup {
+		topics.NoteRestore()
+	}
 	term := firstTerm(max(f.state.term, last.Term), now)
 	if err := writeCheckpoint(log, topics, last, term); err != nil {
 		return Identity{}, err

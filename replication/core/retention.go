@@ -394,7 +394,7 @@ func (c *Core) noteProgress(id PeerID, match uint64) {
 
 // isStuck reports whether a member has been missing entries for AwayTicks, without any progress.
 func (c *Core) isStuck(id PeerID) bool {
-	return c.ticks-max(c.membership.peer(id).progressTick, c.electedTick) >= uint64(c.cfg.AwayTicks)
+	return c.ticks-max(c.membership.peer(id).progressTick, c.electedTick) >= c.cfg.awayTicks(c.catalog)
 }
 
 // cleanableIndex returns the index up to which every node could clean its log, or 0. The newest checkpoint (a snapshot

@@ -120,7 +120,7 @@ func (c *Core) recordTerm() {
 // reverted to a snapshot of its running machine, and is therefore still in the same term. The leader waits until all
 // non-voters have the last id, because otherwise the log would soon forget the id of a standby that is down.
 func (c *Core) termIDIsDue(last catalog.Term) bool {
-	lifetimeTicks := min(uint64(termIDLifetime/c.cfg.Tick), uint64(c.cfg.AwayTicks))
+	lifetimeTicks := min(uint64(termIDLifetime/c.cfg.Tick), c.cfg.awayTicks(c.catalog))
 	expired := c.ticks-c.termIDTick >= lifetimeTicks
 	logHasGrown := c.tail.last.Index > last.FirstIndex
 	if !expired || !logHasGrown {
@@ -201,7 +201,7 @@ func (c *Core) isOverdueStandby(p PeerID, match uint64) bool {
 		return true
 	}
 	peer := c.membership.peer(p)
-	limitTicks := uint64(c.cfg.AwayTicks)
+	limitTicks := c.cfg.awayTicks(c.catalog)
 	if c.ticks-max(peer.joinedTick, c.electedTick) < limitTicks {
 		return false
 	}

@@ -9,6 +9,7 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/storage/batch"
 	"github.com/zue-log/zue/storage/bucket"
 	"github.com/zue-log/zue/storage/inspect"
@@ -93,7 +94,7 @@ func (s *Source) DirectTopics() []string {
 	names := map[string]bool{}
 	for _, stub := range s.liveStubs() {
 		t, _ := s.catalog.Reader().TopicOf(stub.partition)
-		names[t.Name] = true
+		names[catalog.FormerName(t.Name)] = true
 	}
 	return slices.Sorted(maps.Keys(names))
 }
@@ -120,7 +121,7 @@ func (s *Source) MissingBundles(ctx context.Context, b bucket.Bucket) (missing [
 
 // describeBundle adds the name of a bundle's topic to an error about the bundle.
 func (s *Source) describeBundle(id batch.BundleID, err error) error {
-	if t, exists := s.catalog.Reader().TopicOf(id.Topic); exists {
+	if t, exists := s.catalog.Reader().Visible().TopicOf(id.Topic); exists {
 		return fmt.Errorf("records of the direct topic %q: %w", t.Name, err)
 	}
 	return fmt.Errorf("records of a direct topic that has been deleted: %w", err)
@@ -243,7 +244,7 @@ func (s *Source) findLostOffsets(
 			}
 			topic, _ := metadata.TopicOf(row.Partition)
 			loss.Add(repository.LostRange{
-				Topic: topic.Name, Partition: slices.Index(topic.Partitions, row.Partition),
+				Topic: catalog.FormerName(topic.Name), Partition: slices.Index(topic.Partitions, row.Partition),
 				First: max(row.Offset, usage.Start), Last: end - 1,
 			})
 		}

@@ -342,7 +342,7 @@ func (l *leftoverScan) visitBatch(e *storage.Entry, offset uint64, row batch.Row
 	if err != nil {
 		return err
 	}
-	topic, topicExists := l.topics.TopicOf(row.Partition)
+	topic, topicExists := l.topics.Visible().TopicOf(row.Partition)
 	view, _ := l.topics.View(row.Partition) // fails only if the topic does not exist
 	r := Leftover{
 		Topic:       topic.Name,

@@ -90,7 +90,7 @@ const (
 
 // PartitionName describes a log-wide partition id for messages, for example as "topic orders, partition 3".
 func (s *Source) PartitionName(partition uint32) string {
-	if t, exists := s.catalog.Reader().TopicOf(partition); exists {
+	if t, exists := s.catalog.Reader().Visible().TopicOf(partition); exists {
 		return fmt.Sprintf("topic %s, partition %d", t.Name, slices.Index(t.Partitions, partition))
 	}
 	return fmt.Sprintf("a deleted topic, partition number %d in the log", partition)

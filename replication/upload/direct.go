@@ -209,7 +209,7 @@ func (u *Uploader) restartGenerations(ctx context.Context, term uint64, newBucke
 // deleted.
 func (tiering *tierer) raiseGenerationIfDue(ctx context.Context) error {
 	u := tiering.u
-	interval := max(regularListingInterval(u.backupRetention())/generationsPerListing, u.opts.Interval)
+	interval := max(regularListingInterval(u.backupRetention())/generationsPerListing, u.opts.interval())
 	a := &u.admission
 	a.mu.Lock()
 	due := a.raisesOwed > 0 && u.opts.Now()-a.raisedAt >= interval

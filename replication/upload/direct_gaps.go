@@ -199,7 +199,7 @@ func (tiering *tierer) isFilled(ctx context.Context, g *gap) bool {
 func (tiering *tierer) lookForMissing(ctx context.Context) (more bool, _ error) {
 	u := tiering.u
 	k := &tiering.bundles
-	if k.missing == nil || u.opts.Now()-k.missingLookedAt < u.opts.Interval {
+	if k.missing == nil || u.opts.Now()-k.missingLookedAt < u.opts.interval() {
 		return false, nil
 	}
 	k.missingLookedAt = u.opts.Now()

@@ -45,6 +45,7 @@ type maintainer struct {
 	listing         *repository.Contents // the last listing; nil makes the next attempt list the bucket
 	listedAt        time.Duration
 	listingRequests uint64        // how many extra listings had been requested when the last listing began
+	purges          uint64        // catalog.HiddenReader.TieredPurges at the last check
 	baseBackupAt    time.Duration // when the newest base backup was begun
 	appendedBytes   uint64        // total bytes appended to the log as of baseBackupAt, or as of the election
 	retryAt         time.Duration // no attempt before this time
@@ -103,7 +104,7 @@ func (u *Uploader) Maintain(ctx context.Context) {
 		m.backoff = 0
 		return
 	}
-	m.backoff = min(max(2*m.backoff, u.opts.retryDelay()), slowRetryIntervals*u.opts.Interval)
+	m.backoff = min(max(2*m.backoff, u.opts.retryDelay()), slowRetryIntervals*u.opts.interval())
 	m.retryAt = u.opts.Now() + m.backoff
 	m.listing = nil // makes the retry list the bucket again
 }
@@ -115,6 +116,10 @@ func (m *maintainer) maintain(ctx context.Context, p progress) error {
 	logMetrics := u.opts.Log.Metrics()
 	regularInterval := regularListingInterval(u.backupRetention())
 
+	// The objects of a purged topic must not wait for the next listing, after they have waited for an undelete.
+	if purges := u.opts.Node.Catalog().Hidden().TieredPurges(); purges != m.purges {
+		m.purges, m.listing = purges, nil
+	}
 	listingRequested := m.listingRequests != p.listingRequests
 	listingDue := m.listing == nil || listingRequested || u.opts.Now()-m.listedAt >= u.listingInterval()
 	if listingDue || p.backupHasGap() {
@@ -180,9 +185,13 @@ func (u *Uploader) listingInterval() time.Duration {
 //   - No majority of the voters is configured with this Config.BackupRetention or a shorter one.
 func (m *maintainer) prune(ctx context.Context, now time.Time) (restoreWindow, error) {
 	listing := m.listing
-	windowStart := now.Add(-m.u.opts.BackupRetention)
+	stored := m.u.opts.Node.Catalog().Config()
+	windowStart := now.Add(-stored.Duration(catalog.BucketKeep, m.u.opts.BackupRetention))
 	oldestNeeded := oldestNeededBackup(listing, windowStart, now)
 	if oldestNeeded < 0 || !m.u.opts.Node.MayPruneBucket(ctx) {
+		return restoreWindow{}, nil
+	}
+	if m.u.opts.Node.Catalog().Config() != stored { // the permission may be for another retention
 		return restoreWindow{}, nil
 	}
 	err := listing.Prune(ctx, oldestNeeded, now)

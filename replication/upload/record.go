@@ -83,7 +83,7 @@ func (tiering *tierer) majoritySeesClaim(ctx context.Context) (bool, error) {
 	if tiering.awaitedClaim != claim {
 		tiering.awaitedClaim, tiering.awaitedSince = claim, u.opts.Now()
 	}
-	if u.opts.Now()-tiering.awaitedSince > max(u.opts.Interval, minMajorityWait) {
+	if u.opts.Now()-tiering.awaitedSince > max(u.opts.interval(), minMajorityWait) {
 		return false, ErrUnconfirmed
 	}
 	return false, nil

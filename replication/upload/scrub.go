@@ -75,7 +75,7 @@ func (u *Uploader) Scrub(ctx context.Context) {
 	}
 	if err != nil {
 		s.failed[o.Key] = true // retry it after the next listing, so that it does not hold back the other objects
-		s.nextReadAt = u.opts.Now() + u.opts.Interval
+		s.nextReadAt = u.opts.Now() + u.opts.interval()
 	}
 	if len(s.due) == 0 && s.markersChanged { // request a listing, because changed damage markers take effect only then
 		s.markersChanged = false

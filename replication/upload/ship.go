@@ -43,10 +43,10 @@ type shipper struct {
 
 // headDue reports whether it is time to rewrite the head, the object that records how far the backup reaches. While the
 // log keeps growing, that is done only now and then, to save requests.
-func (s *shipper) headDue(now time.Duration, config Config) bool {
+func (s *shipper) headDue(now time.Duration, config *Options) bool {
 	firstInTerm := s.headPosition.Index == 0
 	logIsIdle := now-s.lastUploadAt >= 2*config.uploadDelay()
-	stale := now-s.headWrittenAt >= headIntervals*config.Interval
+	stale := now-s.headWrittenAt >= headIntervals*config.interval()
 	return firstInTerm || logIsIdle || stale
 }
 
@@ -112,7 +112,7 @@ func (s *shipper) tryShip(ctx context.Context, flush bool) {
 	switch {
 	case acquiring && isBucketUnusable(err) && !isAwaited:
 		// Only an operator can fix this, so retry rarely.
-		s.retryAt = u.opts.Now() + slowRetryIntervals*u.opts.Interval
+		s.retryAt = u.opts.Now() + slowRetryIntervals*u.opts.interval()
 	case err != nil:
 		// Retry soon. If the bucket has only just become unusable, the retry records any conflict in the log.
 		s.retryAt = u.opts.Now() + u.opts.retryDelay()
@@ -139,7 +139,7 @@ func (s *shipper) ship(ctx context.Context, flush bool) error {
 			return nil
 		}
 		// Limit the upload's rate only during the first 3/4 of the interval, so that it can still finish in time.
-		s.throttledUntil = p.caughtUpAt + u.opts.Interval*3/4
+		s.throttledUntil = p.caughtUpAt + u.opts.interval()*3/4
 		if flush {
 			s.throttledUntil = now
 		}
@@ -153,7 +153,7 @@ func (s *shipper) ship(ctx context.Context, flush bool) error {
 
 	p = u.loadProgress()
 	headIsCurrent := s.headPosition == p.restorableEnd
-	headDue := flush || s.headDue(now, u.opts.Config)
+	headDue := flush || s.headDue(now, &u.opts)
 	if headIsCurrent || !headDue {
 		return nil
 	}

@@ -163,7 +163,7 @@ func (u *Uploader) Tier(ctx context.Context) (more bool) {
 		}
 		listsAll := work == collectingGarbage || work == keepingBundles || work == copyingBundles
 		if err != nil && listsAll { // so do not repeat it at once
-			tiering.retryAt[work] = u.opts.Now() + u.opts.Interval
+			tiering.retryAt[work] = u.opts.Now() + u.opts.interval()
 		}
 		if again && err == nil {
 			more = true

@@ -68,15 +68,21 @@ func (c Config) Buckets() []bucket.Bucket {
 	return append([]bucket.Bucket{c.Bucket}, c.FormerBuckets...)
 }
 
-// uploadDelay returns how long new entries wait before they are uploaded. They must be in the bucket within Interval,
-// so a third of that is left for the upload itself, or for an election.
-func (c Config) uploadDelay() time.Duration { return c.Interval * 2 / 3 }
+// interval returns the time within which each committed entry must be in the bucket: the stored setting, or else
+// Config.Interval.
+func (o *Options) interval() time.Duration {
+	return o.Node.Catalog().Config().Duration(catalog.BucketInterval, o.Interval)
+}
+
+// uploadDelay returns how long new entries wait before they are uploaded. They must be in the bucket within the
+// interval, so a third of that is left for the upload itself, or for an election.
+func (o *Options) uploadDelay() time.Duration { return o.interval() * 2 / 3 }
 
 // retryDelay returns how long to wait after an ordinary error of the bucket.
-func (c Config) retryDelay() time.Duration { return c.Interval / retriesPerInterval }
+func (o *Options) retryDelay() time.Duration { return o.interval() / retriesPerInterval }
 
 // recheckInterval returns the time between periodic checks of the bucket, such as whether it is still this cluster's.
-func (c Config) recheckInterval() time.Duration { return checkIntervals * c.Interval }
+func (o *Options) recheckInterval() time.Duration { return checkIntervals * o.interval() }
 
 // notLeading is what Node.Term returns on a node that is not the leader.
 const notLeading = 0
@@ -285,7 +291,7 @@ func New(o Options) *Uploader {
 // Period returns how often the owner should call Ship and Maintain: 30 times per Config.Interval, so that they notice
 // due work promptly, but with 1 to 250 ms between calls.
 func (u *Uploader) Period() time.Duration {
-	return min(max(u.opts.Interval/30, time.Millisecond), 250*time.Millisecond)
+	return min(max(u.opts.interval()/30, time.Millisecond), 250*time.Millisecond)
 }
 
 // Status describes the state of continuous backup and tiering on one node.
@@ -378,7 +384,7 @@ func (u *Uploader) Status() Status {
 		// Uploads have not begun in this term, or committed entries are waiting.
 		st.Lag = u.opts.Now() - p.caughtUpAt
 	}
-	uploadIsLate := u.opts.Now()-p.caughtUpAt > u.opts.Interval
+	uploadIsLate := u.opts.Now()-p.caughtUpAt > u.opts.interval()
 	st.BlocksCleaner = uploadIsLate && u.BackedUpIndex() != noCleanerLimit
 	st.HoldsRemoved = snapshot != nil && u.opts.Log.HoldsRemoved(snapshot)
 	return st
@@ -393,12 +399,13 @@ func (u *Uploader) SetMajorityKeepsLonger(longer bool) { u.majorityKeepsLonger.S
 
 // backupRetention returns the retention of backups that the uploader assumes when it schedules its work.
 func (u *Uploader) backupRetention() time.Duration {
+	keep := u.opts.Node.Catalog().Config().Duration(catalog.BucketKeep, u.opts.BackupRetention)
 	if u.majorityKeepsLonger.Load() {
 		// This node's setting is probably too short by mistake. Following it would make frequent base backups that
 		// nothing deletes, and the log cleaner would give up too early on waiting for a late upload.
-		return max(u.opts.BackupRetention, DefaultKeep)
+		return max(keep, DefaultKeep)
 	}
-	return u.opts.BackupRetention
+	return keep
 }
 
 // noCleanerLimit is the result of [Uploader.BackedUpIndex] that lets the log cleaner run without waiting for uploads.
@@ -414,7 +421,7 @@ func (u *Uploader) BackedUpIndex() uint64 {
 	p := u.progress
 	failing := u.failures[shipping] != nil
 	u.mu.Unlock()
-	overdueBy := u.opts.Now() - p.caughtUpAt - u.opts.Interval
+	overdueBy := u.opts.Now() - p.caughtUpAt - u.opts.interval()
 	longOverdue := overdueBy > min(maxCleanerDelay, u.backupRetention())
 	lateOrFailing := overdueBy > 0 || failing
 	if longOverdue || lateOrFailing && u.opts.Node.DiskTight() {
