@@ -127,10 +127,15 @@ func (s Settings) changes() (changes []api.SettingChange) {
 	return changes
 }
 
-// DeleteTopics deletes topics with all their records. The topic "default" cannot be deleted. Errors are like those of
-// [Client.CreateTopics].
+// DeleteTopics deletes topics with all their records. The topic "default" cannot be deleted. For up to an hour,
+// [api.UndeleteTopic] can bring a topic back. Errors are like those of [Client.CreateTopics].
 func (c *Client) DeleteTopics(ctx context.Context, names ...string) error {
 	return c.changeTopics(ctx, opDeleteTopics, api.TopicChange{Op: api.DeleteTopic}, names)
+}
+
+// PurgeTopics is like [Client.DeleteTopics], but the topics cannot be undeleted.
+func PurgeTopics(ctx context.Context, c *Client, names ...string) error {
+	return c.changeTopics(ctx, opDeleteTopics, api.TopicChange{Op: api.DeleteTopic, Purge: true}, names)
 }
 
 // SetPartitions increases the number of partitions of a topic. Most keys then map to a different partition (see

@@ -16,6 +16,7 @@ import (
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/replication/upload"
 	"github.com/zue-log/zue/server/internal/limit"
+	"github.com/zue-log/zue/server/internal/settings"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/bucket"
 	"github.com/zue-log/zue/storage/repository"
@@ -225,7 +226,7 @@ func (in *instance) describeBucket(st *api.Status) {
 			"check the bucket, this node's permission to write to it, and the network", err))
 	}
 	st.Erasure.BackupRetainsFiles = st.Erasure.BackupRetainsFiles || uploads.HoldsRemoved
-	st.Bucket = backupStatus(&o, &uploads)
+	st.Bucket = backupStatus(&o, in.broker.Settings, &uploads)
 	st.Bucket.Damage = cmp.Or(st.Bucket.Damage, in.backups.recentDamage())
 	downloads := in.node.Downloads()
 	st.Bucket.Tier = api.TierStatus{
@@ -277,11 +278,11 @@ func (in *instance) directStatus(o *replication.Backup, uploads *replication.Bac
 }
 
 // backupStatus converts the settings and the progress of the continuous backup to the status that clients get.
-func backupStatus(o *replication.Backup, uploads *replication.BackupStatus) *api.BucketStatus {
+func backupStatus(o *replication.Backup, values settings.Values, uploads *replication.BackupStatus) *api.BucketStatus {
 	st := &api.BucketStatus{
 		Location:        o.Bucket.String(),
-		IntervalSeconds: o.Interval.Seconds(),
-		KeepSeconds:     o.BackupRetention.Seconds(),
+		IntervalSeconds: values.Duration(settings.BucketInterval).Seconds(),
+		KeepSeconds:     values.Duration(settings.BucketKeep).Seconds(),
 		SentBytes:       uploads.SentBytes,
 		Failures:        uploads.Failures,
 		Uploading:       uploads.Leading,

@@ -13,7 +13,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/zue-log/zue/internal/health"
-	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/storage"
@@ -70,32 +69,19 @@ func (in *instance) hostStatus() api.HostStatus {
 	h.BucketOnLogDisk = in.member.bucketOnLogDisk.Load()
 	h.Settings = map[string]string{
 		"sync":                             o.Storage.Sync.String(),
-		"retention-age":                    o.RetentionAge.String(),
-		"retention-size":                   strconv.FormatInt(o.RetentionBytes, 10),
-		"offsets-retention":                o.Server.minOffsetsRetention().String(),
-		"transactional-id-retention":       o.Server.TransactionalIDRetention.String(),
-		"max-downtime":                     o.MaxDowntime.String(),
-		"max-partitions":                   strconv.Itoa(o.Server.MaxPartitions),
-		"segment-age":                      o.Deadlines.SegmentAge.String(),
-		"max-compaction-lag":               o.Deadlines.MaxCompactionLag.String(),
 		"min-deadline":                     o.Deadlines.Min.String(),
-		"default-partitions":               strconv.Itoa(o.Server.DefaultPartitions),
 		"max-memory":                       strconv.FormatInt(o.Server.MaxMemory, 10),
 		"quorum in cluster.conf":           strconv.Itoa(o.Conf.Quorum),
 		"election_timeout in cluster.conf": o.Conf.ElectionTimeout.String(),
 		"heartbeat in cluster.conf":        o.Conf.Heartbeat.String(),
 	}
-	// Below this level there may be older nodes, whose settings doctor compares with these. They report one more, and
-	// the same value for the default of offsets-retention, although they delete offsets on time.
+	in.comparedSettings(h.Settings)
+	// Below this level there may be older nodes, whose settings doctor compares with these. They report one more.
 	if in.node.Catalog().Level() < catalog.SafeDefaultsLevel {
 		h.Settings["election static in cluster.conf"] = "false"
-	} else if o.Server.OffsetsRetention == 0 {
-		delete(h.Settings, "offsets-retention")
 	}
 	if b := o.Backup; b.Bucket != nil {
 		h.Settings["bucket"] = b.Bucket.String()
-		h.Settings["bucket-interval"] = units.Duration(b.Interval)
-		h.Settings["bucket-keep"] = units.Duration(b.BackupRetention)
 		if len(b.FormerBuckets) > 0 {
 			h.Settings["former-bucket"] = strings.Trim(fmt.Sprint(b.FormerBuckets), "[]")
 		}

@@ -36,6 +36,7 @@ import (
 	"github.com/zue-log/zue/server/internal/oidc"
 	"github.com/zue-log/zue/server/internal/outage"
 	"github.com/zue-log/zue/server/internal/registry"
+	"github.com/zue-log/zue/server/internal/settings"
 	"github.com/zue-log/zue/server/internal/web"
 	"github.com/zue-log/zue/storage"
 )
@@ -108,6 +109,7 @@ func (m *Member) startInstance(log *storage.Log) (*instance, error) {
 	if err := in.startNode(); err != nil {
 		return nil, errors.Join(err, log.Close())
 	}
+	in.saveBackupProtection()
 	in.serve()
 	if saved.Cluster != 0 && !saved.Incomplete && saved.Level < catalog.MinLevel {
 		in.background.Go(in.reportMinLevel)
@@ -345,6 +347,7 @@ func (in *instance) serve() {
 		Self:          o.Self,
 		AuditInterval: audit.DefaultInterval,
 		Logger:        m.logger,
+		Settings:      settings.New(o.flags(), in.node.Catalog()),
 	}
 	brokerOptions.Limits.Slow = m.metrics.Requests
 	if o.test.tune != nil {
@@ -383,18 +386,15 @@ func (in *instance) serve() {
 func (in *instance) startServices(schemas *registry.Store) {
 	o := &in.member.opts
 	in.schemas = registry.NewService(in.broker, schemas)
-	in.groups = coordinator.New(in.broker, in.node, coordinator.Options{
-		OffsetsRetention: o.Server.minOffsetsRetention(), KeepStaleOffsets: o.Server.OffsetsRetention == 0,
-		TransactionalIDRetention: o.Server.TransactionalIDRetention,
-		MaxTransactionTimeout:    o.Server.MaxTransactionTimeout,
-	})
+	in.groups = coordinator.New(in.broker, in.node, coordinator.Options{})
 	in.direct = direct.New(in.broker, direct.Options{
 		Node: in.node, Cluster: in.cluster, AppendTransactional: in.groups.Append,
 	})
 	in.admin = admin.New(in.broker, admin.Options{
 		Dir: o.Dir, Node: in.node, Cluster: in.cluster, Keys: in.member.keys, Schemas: schemas, Direct: in.direct,
 		Describe: in.describe, SettingUp: in.setup.running.Load,
-		ScrubInterval: o.Server.ScrubInterval, ScrubRate: o.Server.ScrubRate,
+		ScrubInterval: o.Server.ScrubInterval, ScrubRate: o.Server.ScrubRate, MinDeadline: o.Deadlines.Min,
+		MoveOffsets: func(t catalog.Topic) error { return coordinator.MoveOffsets(in.groups, t) },
 	})
 	broker.Handle(in.broker, api.ListClients, in.listClients)
 	in.backups.busy = make(chan struct{}, 1)
@@ -433,18 +433,16 @@ func (in *instance) startProtocols(limits *limit.Limits) []conn.Protocol {
 	// A Kafka client that had seen a drill's leader epoch would ignore the real leader, whose epoch is lower.
 	if !o.Server.NoKafka && !in.isReadOnlyDrill() {
 		protocols = append(protocols, kafka.Protocol(kafka.Options{
-			Access:            in.broker.As,
-			Coordinator:       in.groups,
-			Direct:            in.direct,
-			Topics:            in.admin.Topics,
-			Users:             in.admin.Users,
-			Nodes:             in.admin.Nodes,
-			SSO:               in.sso != nil,
-			SpreadReplays:     !o.Server.NoSpreadReplays,
-			AutoCreate:        !o.Server.NoAutoCreate,
-			DefaultPartitions: o.Server.DefaultPartitions,
-			CleanInterval:     o.CleanInterval,
-			SegmentBytes:      cmp.Or(o.Storage.SegmentBytes, storage.DefaultSegmentBytes),
+			Access:        in.broker.As,
+			Coordinator:   in.groups,
+			Direct:        in.direct,
+			Topics:        in.admin.Topics,
+			Users:         in.admin.Users,
+			Nodes:         in.admin.Nodes,
+			SSO:           in.sso != nil,
+			Settings:      in.broker.Settings,
+			CleanInterval: o.CleanInterval,
+			SegmentBytes:  cmp.Or(o.Storage.SegmentBytes, storage.DefaultSegmentBytes),
 		}))
 	}
 	return append(protocols, native.Protocol(in.broker.As, in.admin.Backups, "zue-server/"+Version))
@@ -492,6 +490,7 @@ func (in *instance) describe(st *api.Status) {
 		st.Warnings = append(st.Warnings, "cannot write the dead letters of "+units.Count(n, "share group")+
 			`, so their records stay pending: "zue-client group describe" shows the cause`)
 	}
+	st.Warnings = append(st.Warnings, in.suspendedSettings()...)
 	st.WaitsToStop = in.member.waitsToStop.Load()
 	if st.WaitsToStop {
 		st.Warnings = append(st.Warnings, waitsToStopWarning)
@@ -549,6 +548,7 @@ func (in *instance) runHousekeeping() {
 			warned = true
 			m.logger.Warn(unprotectedWarning)
 		}
+		in.saveBackupProtection()
 		limits.Reached.Producers.RaiseTo(in.node.Catalog().Producers().Evicted())
 		if limit.Sleep(limits.Stopping, reloadInterval) != nil {
 			return

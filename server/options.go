@@ -10,7 +10,6 @@ import (
 	"unicode/utf8"
 
 	"github.com/zue-log/zue/replication"
-	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/server/conf"
 	"github.com/zue-log/zue/server/internal/auth"
@@ -19,6 +18,7 @@ import (
 	"github.com/zue-log/zue/server/internal/conn"
 	"github.com/zue-log/zue/server/internal/limit"
 	"github.com/zue-log/zue/server/internal/oidc"
+	"github.com/zue-log/zue/server/internal/settings"
 	"github.com/zue-log/zue/storage"
 )
 
@@ -193,6 +193,8 @@ type Options struct {
 	TransactionalIDRetention time.Duration
 	// MaxTransactionTimeout is the longest timeout that a transaction can have. Default: DefaultMaxTransactionTimeout.
 	MaxTransactionTimeout time.Duration
+	// SlowRequestThreshold is the time from which a request is recorded as slow. Default: 250 ms.
+	SlowRequestThreshold time.Duration
 	// NoBucket says that the node is meant to run without a bucket. Otherwise it warns if it has none, although its log
 	// has used one.
 	NoBucket bool
@@ -209,12 +211,12 @@ type Options struct {
 
 // Defaults and bounds of [Options] and [MemberOptions]. Sizes are bytes.
 const (
-	DefaultCleanInterval  = 10 * time.Second // between two searches for records to remove
-	DefaultDeadline       = 24 * time.Hour   // for segment.ms and max.compaction.lag.ms
-	DefaultMinDeadline    = time.Minute      // the lower bound for these two settings
-	DefaultMaxDowntime    = 24 * time.Hour   // how long removed records are kept for a node that is down
-	DefaultScrubInterval  = 24 * time.Hour   // between two checks of the whole log for damage
-	DefaultScrubRate      = 16 << 20         // bytes per second that such a check reads
+	DefaultCleanInterval  = 10 * time.Second            // between two searches for records to remove
+	DefaultDeadline       = settings.DefaultDeadline    // for segment.ms and max.compaction.lag.ms
+	DefaultMinDeadline    = time.Minute                 // the lower bound for these two settings
+	DefaultMaxDowntime    = settings.DefaultMaxDowntime // how long removed records are kept for a node that is down
+	DefaultScrubInterval  = 24 * time.Hour              // between two checks of the whole log for damage
+	DefaultScrubRate      = 16 << 20                    // bytes per second that such a check reads
 	DefaultMaxMemory      = 512 << 20
 	MinMaxMemory          = 64 << 20
 	DefaultMaxConnections = 20_000
@@ -222,9 +224,9 @@ const (
 	MaxRack               = 255
 	MaxTopicPartitions    = broker.MaxPartitions
 	// DefaultTransactionalIDRetention is Kafka's default.
-	DefaultTransactionalIDRetention = 7 * 24 * time.Hour
+	DefaultTransactionalIDRetention = settings.DefaultTransactionalIDRetention
 	// DefaultMaxTransactionTimeout is the timeout that Flink asks for.
-	DefaultMaxTransactionTimeout = time.Hour
+	DefaultMaxTransactionTimeout = settings.DefaultMaxTransactionTimeout
 )
 
 // Validate returns an error that names every invalid field of o.
@@ -319,6 +321,7 @@ func (o *MemberOptions) setDefaults() {
 	s.DefaultPartitions = cmp.Or(s.DefaultPartitions, 1)
 	s.TransactionalIDRetention = cmp.Or(s.TransactionalIDRetention, DefaultTransactionalIDRetention)
 	s.MaxTransactionTimeout = cmp.Or(s.MaxTransactionTimeout, DefaultMaxTransactionTimeout)
+	s.SlowRequestThreshold = cmp.Or(s.SlowRequestThreshold, settings.DefaultSlowRequestThreshold)
 	// The default connection limit is lower with less memory, with TLS, and with few file descriptors.
 	connections := int(DefaultMaxConnections * min(s.MaxMemory, DefaultMaxMemory) / DefaultMaxMemory)
 	if o.TLS.CertFile != "" {
@@ -374,9 +377,4 @@ func (o *Options) plan() limit.Plan {
 		Partitions:   o.MaxPartitions,
 		Uploads:      min(max(fileLimitMinus(0)/filesPerUpload, 1), maxUploads),
 	}
-}
-
-// minOffsetsRetention returns how long the offsets of an unused group are kept at least.
-func (o *Options) minOffsetsRetention() time.Duration {
-	return cmp.Or(o.OffsetsRetention, catalog.DefaultOffsetsRetention)
 }

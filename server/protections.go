@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/zue-log/zue/replication"
+	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/rebuild"
 	"github.com/zue-log/zue/server/internal/oidc"
 	"github.com/zue-log/zue/storage/vfs"
@@ -93,8 +94,15 @@ func (o *MemberOptions) hasFile(name string) bool {
 func (m *Member) saveProtections() {
 	_, required := m.keys.Accepting()
 	m.setMarker(tlsRequiredFile, required)
+}
+
+// saveBackupProtection records whether the backups depend on the flag --bucket-keep. They do not while the log has a
+// value for it, so the flag can then be removed.
+func (in *instance) saveBackupProtection() {
+	m, topics := in.member, in.node.Catalog()
 	if b := &m.opts.Backup; b.Bucket != nil {
-		m.setMarker(longBackupsFile, b.BackupRetention > replication.DefaultBackupKeep)
+		isStored := topics.Config().Overrides(catalog.BucketKeep)
+		m.setMarker(longBackupsFile, b.BackupRetention > replication.DefaultBackupKeep && !isStored)
 	}
 }
 

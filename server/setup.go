@@ -19,6 +19,7 @@ import (
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/limit"
+	"github.com/zue-log/zue/server/internal/settings"
 )
 
 // setupPause is the time between two attempts to create the users and topics of a [Setup].
@@ -166,7 +167,7 @@ func (in *instance) createTopics(system *broker.Caller) (err error) {
 		change := admin.Change{
 			Op:         api.CreateTopic,
 			Name:       t.Name,
-			Partitions: uint32(cmp.Or(t.Partitions, o.Server.DefaultPartitions)),
+			Partitions: uint32(cmp.Or(int64(t.Partitions), in.broker.Settings.Get(settings.DefaultPartitions))),
 		}
 		for name, value := range t.Settings {
 			change.Settings = append(change.Settings, admin.SettingChange{Name: name, Value: value})

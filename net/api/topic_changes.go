@@ -22,7 +22,7 @@ var (
 		Name:     "topic.delete",
 		HTTP:     "DELETE /v1/topics/{topic}",
 		OnLeader: true,
-		Summary:  "Delete a topic with its records",
+		Summary:  "Delete a topic with its records, which can be undone for up to an hour",
 	}
 	ChangeTopics = Op[TopicChanges, RefusedChanges]{
 		Name:     "topic.change",
@@ -72,6 +72,7 @@ type TopicChange struct {
 	Name       string          `json:"name" maxLength:"1000"`
 	Partitions uint32          `json:"partitions,omitempty" format:"int64" maximum:"4294967295" nullable:"true" doc:"For create and grow: the total number of partitions after the change."`
 	Settings   []SettingChange `json:"settings,omitempty" maxItems:"64" doc:"For create and alter. Other settings keep their values."`
+	Purge      bool            `json:"purge,omitempty" nullable:"true" doc:"Makes delete final at once, so that the topic cannot be undeleted."`
 	Import     bool            `json:"import,omitempty" nullable:"true" doc:"Makes create begin an import, alter finish it, and delete abort it. It needs an administrator."`
 	Source     string          `json:"source,omitempty" nullable:"true" maxLength:"100" doc:"Identifies the source of a new import, in printable ASCII without spaces."`
 	First      uint32          `json:"first_partition,omitempty" format:"int64" maximum:"4294967295" nullable:"true" doc:"To finish or abort an import: the number of the first partition, so that a topic that was created again is not changed by mistake."`

@@ -17,6 +17,7 @@ import (
 	"github.com/zue-log/zue/server/internal/coordinator"
 	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/limit"
+	"github.com/zue-log/zue/server/internal/settings"
 	"github.com/zue-log/zue/server/internal/txn"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
@@ -61,6 +62,11 @@ func (n *node) startServer() {
 		Node:      brokerNode{n: n},
 		Cluster:   brokerCluster{n: n},
 		Scheduler: taskScheduler{n},
+		Settings: settings.New(settings.Flags{
+			settings.OffsetsRetention:         int64(time.Hour),
+			settings.TransactionalIDRetention: int64(time.Hour),
+			settings.MaxTransactionTimeout:    int64(time.Minute),
+		}, brokerNode{n: n}.Catalog()),
 		Limits: limit.New(limit.Plan{
 			Requests:     plenty,
 			Request:      plenty,
@@ -71,12 +77,7 @@ func (n *node) startServer() {
 		}),
 		Logger: slog.New(slog.DiscardHandler),
 	})
-	n.coordinator = coordinator.New(n.broker, brokerNode{n: n}, coordinator.Options{
-		OffsetsRetention:         time.Hour,
-		TransactionalIDRetention: time.Hour,
-		MaxTransactionTimeout:    time.Minute,
-		Observer:                 observer{n},
-	})
+	n.coordinator = coordinator.New(n.broker, brokerNode{n: n}, coordinator.Options{Observer: observer{n}})
 }
 
 // serve runs a request handler as a new task on the node, with an administrator's permissions. purpose describes the

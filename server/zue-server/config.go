@@ -47,8 +47,6 @@ type config struct {
 	bucket              string
 	formerBuckets       []string
 	protocols           []string
-	autoCreate          bool
-	spreadReplays       bool
 	keepQuorum          bool
 	logFormat, logLevel string
 
@@ -96,8 +94,6 @@ func (c *config) flags(f *pflag.FlagSet) {
 		"`host:port` at which clients reach --external-listen")
 	f.StringVar(&c.member.Rack, "rack", "",
 		"`name` of this machine's rack or zone; Kafka consumers with the same client.rack read from this node")
-	f.BoolVar(&c.spreadReplays, "spread-replays", true,
-		"send Kafka consumers that are far behind to followers, until they have caught up")
 	f.Uint16Var(&c.join, "join", 0,
 		"start a new node with this `number`, which waits until \"zue-client cluster add\" adds it to a cluster")
 	f.BoolVar(&c.keepQuorum, "keep-quorum", false,
@@ -111,9 +107,6 @@ func (c *config) flags(f *pflag.FlagSet) {
 	f.BoolVar(&c.member.Server.AllowAnonymous, "allow-anonymous", false, allowAnonymousUsage)
 	f.StringSliceVar(&c.protocols, "protocols", []string{"zue", "http", "kafka"},
 		"`protocols` that the port serves: zue, and optionally http and kafka")
-	f.BoolVar(&c.autoCreate, "auto-create-topics", true, "create topics when Kafka clients first use them")
-	f.IntVar(&c.member.Server.DefaultPartitions, "default-partitions", 1,
-		"`number` of partitions of a new topic if the Kafka client does not specify one")
 	f.StringSliceVar(&c.member.HTTP.Hosts, "http-host", nil,
 		"`name` under which browsers or Prometheus reach this server, besides its IP addresses")
 	f.StringSliceVar(&c.member.HTTP.Origins, "http-origin", nil,
@@ -134,37 +127,15 @@ func (c *config) flags(f *pflag.FlagSet) {
 	c.oidcFlags(f)
 	c.member.Storage.SegmentBytes = storage.DefaultSegmentBytes
 	f.Var(program.SizeFlag(&c.member.Storage.SegmentBytes), "segment-size", "size of a segment file, 16KiB to 1GiB")
-	f.DurationVar(&c.member.Deadlines.SegmentAge, "segment-age", server.DefaultDeadline,
-		"default of segment.ms: deleted records are erased from disk within this time")
-	f.DurationVar(&c.member.Deadlines.MaxCompactionLag, "max-compaction-lag", server.DefaultDeadline,
-		"default of max.compaction.lag.ms: overwritten records are erased from disk within this time")
 	f.DurationVar(&c.member.Deadlines.Min, "min-deadline", server.DefaultMinDeadline,
 		"treat a topic's segment.ms and max.compaction.lag.ms as at least this long; "+
 			"a shorter --segment-age or --max-compaction-lag lowers this minimum")
-	f.Var(program.SizeFlag(&c.member.RetentionBytes), "retention-size",
-		"default of retention.bytes: remove the oldest records of a partition as long as this much remains "+
-			"(default never)")
-	f.DurationVar(&c.member.RetentionAge, "retention-age", 0,
-		"default of retention.ms: remove records that are older than this (default never)")
 	f.DurationVar(&c.member.CleanInterval, "clean-interval", 0,
 		"look for records to remove this often (default 10s, or a sixth of a shorter deadline)")
-	f.DurationVar(&c.member.MaxDowntime, "max-downtime", server.DefaultMaxDowntime,
-		"keep removed records this long for a node that is down; after that, it copies the whole remaining log")
-	f.DurationVar(&c.member.Server.OffsetsRetention, "offsets-retention", 0,
-		"delete the committed offsets of a consumer group that has had no members for this long, as Kafka does "+
-			"(default: after 7 days, and only if their memory is short)")
-	f.DurationVar(&c.member.Server.TransactionalIDRetention, "transactional-id-retention",
-		server.DefaultTransactionalIDRetention, "keep an unused transactional id this long")
-	f.DurationVar(&c.member.Server.MaxTransactionTimeout, "max-transaction-timeout",
-		server.DefaultMaxTransactionTimeout, "refuse producers with a longer transaction.timeout.ms")
 	f.StringVar(&c.bucket, "bucket", "", "keep a continuous backup and tiered records at this `location`: "+
 		"s3://name/prefix, azblob://container/prefix or file:///directory; none: end the backup")
 	f.StringSliceVar(&c.formerBuckets, "former-bucket", nil,
 		"copy the tiered records that are missing from --bucket from these `locations`")
-	f.DurationVar(&c.member.Backup.Interval, "bucket-interval", replication.DefaultBackupInterval,
-		"upload each acknowledged record to the bucket within this time")
-	f.DurationVar(&c.member.Backup.BackupRetention, "bucket-keep", replication.DefaultBackupKeep,
-		"how far back in time a restore from the bucket can go")
 	f.DurationVar(&c.member.Backup.ScrubInterval, "bucket-scrub-interval", replication.DefaultBackupScrubInterval,
 		"read the whole bucket this often, to find damage; 0: never")
 	f.StringVar(&c.compression, "compression", "none",
@@ -175,8 +146,6 @@ func (c *config) flags(f *pflag.FlagSet) {
 	f.IntVar(&c.member.Server.MaxConnections, "max-connections", 0,
 		"maximum `number` of client connections (default 20000, or 5000 with TLS; "+
 			"fewer with less than 512MiB of --max-memory, or a low ulimit -n)")
-	f.IntVar(&c.member.Server.MaxPartitions, "max-partitions", server.DefaultMaxPartitions,
-		"maximum `number` of partitions of all topics together")
 	f.Var(program.SizeFlag(&c.member.Server.MaxMemory), "max-memory",
 		"memory budget, which determines the limits for requests, groups and replication (default 512MiB, "+
 			"or 3/4 of the cgroup's limit if that is less)")
@@ -187,6 +156,7 @@ func (c *config) flags(f *pflag.FlagSet) {
 	f.Var(program.RateFlag(&c.member.Server.ScrubRate), "scrub-rate", "bytes per second that the check for damage reads")
 	f.Var(program.RateFlag(&c.member.CatchUpRate), "catch-up-rate",
 		"bytes per second sent to lagging followers while clients are appending")
+	c.settingFlags(f)
 	f.StringVar(&c.logFormat, "log-format", "text", "`format` of log lines: text, json")
 	f.StringVar(&c.logLevel, "log-level", "info", "lowest `level` of log lines: debug, info, warn, error")
 }
@@ -300,6 +270,7 @@ func (c *config) read(args []string, flags *pflag.FlagSet, stderr io.Writer) err
 	logger := newLogger(c.logFormat, level, stderr)
 	c.member.Storage.Logger, c.member.Server.Logger = logger, logger
 	c.readNumbers(check)
+	c.checkSettings(check)
 	c.member.Server.MaxMemory, err = planMemory(c.member.Server.MaxMemory, limit.CgroupMemory(os.DirFS("/")))
 	errs = append(errs, err)
 	c.readTLS(check, flags)
@@ -309,8 +280,6 @@ func (c *config) read(args []string, flags *pflag.FlagSet, stderr io.Writer) err
 	c.readHTTP(check)
 	errs = append(errs, c.readBucket(check, flags), c.readOIDC())
 	c.member.Server.NoKafka = !slices.Contains(c.protocols, "kafka")
-	c.member.Server.NoAutoCreate = !c.autoCreate
-	c.member.Server.NoSpreadReplays = !c.spreadReplays
 	c.readMembership(check, flags, args)
 	c.warnHosts()
 	c.warnUnreadable()
@@ -472,9 +441,6 @@ func cannotMatchHost(name string) bool {
 // contain a secret.
 func (c *config) readBucket(check checker, flags *pflag.FlagSet) (err error) {
 	o := &c.member.Backup
-	check(o.Interval >= minBucketInterval && o.Interval <= time.Hour, "bucket-interval", "must be between %v and 1h",
-		minBucketInterval)
-	check(o.BackupRetention >= time.Second, "bucket-keep", "must be at least 1s")
 	if !flags.Changed("bucket-keep") && os.Getenv(envVariable("bucket-keep")) == "" {
 		o.BackupRetention = 0 // the same default, but the server can tell that the flag is missing
 	}
@@ -516,9 +482,6 @@ func openBucket(flag, url string, private bool) (bucket.Bucket, error) {
 	return b, nil
 }
 
-// minBucketInterval is the lowest valid value of --bucket-interval.
-const minBucketInterval = 100 * time.Millisecond
-
 // originPattern matches what browsers send as the origin of a page.
 var originPattern = regexp.MustCompile(`^https?://([a-z0-9._-]+|\[[0-9a-f:]+\])(:[0-9]+)?$`)
 
@@ -536,22 +499,10 @@ func (c *config) readNumbers(check checker) {
 		units.ExactSize(storage.MinSegmentBytes), units.ExactSize(storage.MaxSegmentBytes))
 	check(within(int64(c.member.Storage.IndexInterval), storage.MinIndexInterval, storage.MaxIndexInterval),
 		"index-interval", "must be between %d and %d", storage.MinIndexInterval, storage.MaxIndexInterval)
-	const age = "must be at least 1ms, or 0 for never"
-	check(within(int64(c.member.RetentionAge), int64(time.Millisecond), math.MaxInt64), "retention-age", age)
 	const interval = "must be at least 1ms"
-	check(c.member.Deadlines.SegmentAge >= time.Millisecond, "segment-age", interval)
-	check(c.member.Deadlines.MaxCompactionLag >= time.Millisecond, "max-compaction-lag", interval)
 	check(c.member.Deadlines.Min >= time.Millisecond, "min-deadline", interval)
 	check(within(int64(c.member.CleanInterval), int64(time.Millisecond), math.MaxInt64), "clean-interval", interval)
-	check(c.member.MaxDowntime >= time.Millisecond, "max-downtime", interval)
-	check(within(int64(c.member.Server.OffsetsRetention), int64(time.Millisecond), math.MaxInt64),
-		"offsets-retention", interval)
-	check(c.member.Server.TransactionalIDRetention >= time.Millisecond, "transactional-id-retention", interval)
-	check(c.member.Server.MaxTransactionTimeout >= time.Millisecond, "max-transaction-timeout", interval)
 	check(c.member.Server.MaxConnections >= 0, "max-connections", "must be at least 1")
-	check(c.member.Server.MaxPartitions >= 0, "max-partitions", "must be at least 1")
-	check(c.member.Server.DefaultPartitions >= 1 && c.member.Server.DefaultPartitions <= server.MaxTopicPartitions,
-		"default-partitions", "must be between 1 and %d", server.MaxTopicPartitions)
 	check(within(c.member.Server.MaxMemory, server.MinMaxMemory, maxMaxMemory), "max-memory",
 		"must be between %v and %v", units.ExactSize(server.MinMaxMemory), units.ExactSize(maxMaxMemory))
 

@@ -12,6 +12,7 @@ import (
 
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/replication"
+	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/server/internal/auth"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/cluster"
@@ -35,6 +36,10 @@ type Options struct {
 	// disables them. ScrubRate is their speed in bytes per second.
 	ScrubInterval time.Duration
 	ScrubRate     int64
+	// MinDeadline is the shortest deadline for erasing records that the node's cleaner keeps.
+	MinDeadline time.Duration
+	// MoveOffsets moves the groups' offsets in the partitions of a deleted topic to the name with which it returns.
+	MoveOffsets func(catalog.Topic) error
 }
 
 // Admin holds the handlers for each subject.
@@ -45,7 +50,7 @@ type Admin struct {
 	Monitor *Monitor
 	Backups *Backups
 
-	scrubs sync.WaitGroup
+	tasks sync.WaitGroup
 }
 
 // Topics lists, describes, changes and trims topics.
@@ -82,7 +87,7 @@ type Monitor struct {
 	imports atomic.Pointer[importCount] // caches the number of topics that are being imported
 }
 
-// New registers the administrative operations, and starts the scrubs. The caller must call Wait.
+// New registers the administrative operations, and starts the scrubs and the purges. The caller must call Wait.
 func New(b *broker.Broker, o Options) *Admin {
 	a := &Admin{
 		Topics:  &Topics{broker: b, opts: &o},
@@ -92,18 +97,21 @@ func New(b *broker.Broker, o Options) *Admin {
 	a.Monitor = &Monitor{broker: b, opts: &o, backups: a.Backups}
 	a.Nodes = &Nodes{broker: b, node: o.Node, cluster: o.Cluster, monitor: a.Monitor}
 	a.Topics.register()
+	deletedTopics{a.Topics}.register()
+	a.tasks.Go(deletedTopics{a.Topics}.purgeRegularly)
+	clusterConfig{b, o.Node}.register()
 	a.Users.register()
 	a.Nodes.register()
 	broker.Handle(b, api.GetStatus, a.Monitor.getStatus)
 	if o.ScrubInterval > 0 {
-		a.scrubs.Go(a.Monitor.scrubRegularly)
+		a.tasks.Go(a.Monitor.scrubRegularly)
 	}
 	return a
 }
 
 // Wait waits for the goroutines of the package. They end when the server stops, and all backups are closed.
 func (a *Admin) Wait() {
-	a.scrubs.Wait()
+	a.tasks.Wait()
 	a.Backups.tasks.Wait()
 }
 

@@ -9,6 +9,7 @@ import (
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/errcode"
+	"github.com/zue-log/zue/server/internal/settings"
 )
 
 // SettingType is the type of a setting's values.
@@ -29,8 +30,8 @@ type Setting struct {
 	api.Setting
 	ID      catalog.Setting
 	Default string // the value for topics that do not have the setting
-	// Configured says that an option of the server has changed Default.
-	Configured bool
+	// Configured says that an option of the server has changed Default, and Stored that a setting in the log has.
+	Configured, Stored bool
 	// Effective says that the setting changes what the server does. Otherwise it is only stored.
 	Effective bool
 }
@@ -100,6 +101,9 @@ func (st *Settings) settingDefaults() *settingDefaults {
 			Effective: s.InPolicy(),
 		}
 		all[i].Configured = defaults.Default(s) != broker.BuiltinPolicy().Default(s)
+		if ofCluster := settings.FindKafka(s.BrokerName()); ofCluster != nil {
+			all[i].Stored = st.broker.Settings.IsStored(ofCluster)
+		}
 	}
 	st.cached = &settingDefaults{all, quorum, len(nodes.Voters)}
 	return st.cached
@@ -121,7 +125,7 @@ func (st *Settings) Of(name string) ([]Setting, error) {
 	all := st.Defaults()
 	if t, _ := st.broker.Catalog.Lookup(name); len(t.Partitions) > 0 && st.caller.IsDirect(t.Partitions[0]) {
 		s := &all[catalog.RetentionBytes-1] // the server's default does not apply
-		s.Value, s.Default, s.Configured = "-1", "-1", false
+		s.Value, s.Default, s.Configured, s.Stored = "-1", "-1", false, false
 	}
 	for _, v := range own {
 		if v.Setting > catalog.NumSettings { // Kafka does not have it, so only the topics that set it list it

@@ -18,6 +18,7 @@ import (
 	"github.com/zue-log/zue/server/internal/outage"
 	"github.com/zue-log/zue/server/internal/quota"
 	"github.com/zue-log/zue/server/internal/registry"
+	"github.com/zue-log/zue/server/internal/settings"
 	"github.com/zue-log/zue/storage"
 )
 
@@ -50,7 +51,7 @@ func (mo *Monitor) Status(c *broker.Caller) (api.Status, error) {
 		Segments:        m.Segments,
 		FileBytes:       m.FileBytes,
 		MaxConnections:  b.Limits.Plan.Connections,
-		Topics:          api.TopicsStatus{MaxPartitions: b.Limits.Plan.Partitions},
+		Topics:          api.TopicsStatus{MaxPartitions: int(b.Settings.Get(settings.MaxPartitions))},
 		Limits:          mo.limitsStatus(),
 	}
 	st.FormatLevel, st.MaxFormatLevel = uint8(b.Catalog.Level()), uint8(catalog.MaxLevel)

@@ -10,7 +10,15 @@ import (
 // topicEvents maps each kind of topic change to the message of its audit line.
 var topicEvents = map[catalog.Op]string{
 	catalog.Create: "topic created", catalog.Delete: "topic deleted", catalog.Grow: "partitions added",
-	catalog.Alter: "settings changed", catalog.Replace: "settings replaced",
+	catalog.Alter: "settings changed", catalog.Replace: "settings replaced", catalog.Undelete: "topic undeleted",
+}
+
+// topicEvent returns the message of the audit line for a topic change.
+func topicEvent(ch *catalog.Change) string {
+	if ch.Op == catalog.Delete && ch.Hidden != 0 {
+		return "topic purged"
+	}
+	return topicEvents[ch.Op]
 }
 
 // importSteps names, for audit lines, the step of a topic import that each kind of change performs.
@@ -33,6 +41,12 @@ func topicAttrs(ch *catalog.Change) []any {
 	}
 	if ch.ReplicationFactor > 0 {
 		attrs = append(attrs, "replication_factor", ch.ReplicationFactor)
+	}
+	if ch.NewName != "" {
+		attrs = append(attrs, "as", ch.NewName)
+	}
+	if ch.HideAt == purgeAtOnce {
+		attrs = append(attrs, "purge", true)
 	}
 	if ch.Import {
 		attrs = append(attrs, "import", importSteps[ch.Op])

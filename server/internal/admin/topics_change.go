@@ -34,6 +34,8 @@ type Change struct {
 	// ReplicationFactor, unless it is 0, is the number of replicas to report to Kafka's clients from now on. It must be
 	// 0 unless [Topics.StoresReplicationFactors].
 	ReplicationFactor uint16
+	// Purge makes a deletion final at once.
+	Purge bool
 	// Replace makes [api.AlterTopic] remove all other settings.
 	Replace bool
 	// Import makes the change a step of an import from another system. Creating the topic then begins the import from
@@ -85,6 +87,11 @@ func checkPermission(c *broker.Caller, ch *Change) error {
 func authorizeChange(c *broker.Caller, ch *catalog.Change) error {
 	if ch.Import && !c.Administrator() {
 		return c.CheckAdministrator()
+	}
+	if ch.Op == catalog.Undelete {
+		creation := catalog.Change{Op: catalog.Create, Name: ch.NewName}
+		return cmp.Or(c.CheckTopic(api.PermissionDelete, ch.Name), c.CheckTopic(api.PermissionRead, ch.Name),
+			authorizeChange(c, &creation))
 	}
 	// As in Kafka, a reassignment needs a permission on the cluster, and none on the topic.
 	if ch.Op != catalog.Create && ch.ReplicationFactor > 0 {
@@ -154,6 +161,9 @@ func (tp *Topics) catalogChange(ch *Change) catalog.Change {
 
 		ReplicationFactor: ch.ReplicationFactor,
 	}
+	if ch.Purge && tp.broker.Catalog.Level() >= catalog.SafeDefaultsLevel { // below it, each deletion is final
+		converted.HideAt = purgeAtOnce
+	}
 	if ch.Replace {
 		converted.Op = catalog.Replace
 	}
@@ -188,11 +198,16 @@ func (tp *Topics) checkChange(c *broker.Caller, settings *Settings, ch *Change) 
 	case exists:
 		return checked, nil // the leader decides
 	}
-	if tp.broker.Catalog.CollidingTopic(ch.Name) != "" {
-		return checked, errcode.New(errcode.InvalidTopic,
-			"name %q: a topic has the same name, except for '.' and '_', which Kafka forbids", ch.Name)
+	return checked, cmp.Or(tp.checkCollision(ch.Name), err)
+}
+
+// checkCollision refuses the name of a new topic if Kafka would confuse it with that of another one.
+func (tp *Topics) checkCollision(name string) error {
+	if tp.broker.Catalog.CollidingTopic(name) == "" {
+		return nil
 	}
-	return checked, err
+	return errcode.New(errcode.InvalidTopic,
+		"name %q: a topic has the same name, except for '.' and '_', which Kafka forbids", name)
 }
 
 // CreateOffsetsTopic creates __consumer_offsets unless it exists. Otherwise the first request of a consumer group would
@@ -365,7 +380,7 @@ func (tp *Topics) appendAuditedChanges(c *broker.Caller, request topicChanges) (
 			}
 			kind = audit.Ordinary
 		}
-		events[i] = audit.Event{Name: topicEvents[ch.Op], Attrs: topicAttrs(&ch)}
+		events[i] = audit.Event{Name: topicEvent(&ch), Attrs: topicAttrs(&ch)}
 	}
 	err = c.Audited(kind, events, func() (err error) {
 		refused, err = tp.appendChanges(c.Requester(), request.Changes)
@@ -381,18 +396,22 @@ func (tp *Topics) appendAuditedChanges(c *broker.Caller, request topicChanges) (
 // returns nil or an error for each change.
 func (tp *Topics) appendChanges(by broker.Requester, changes []catalog.Change) (refused []error, err error) {
 	if slices.ContainsFunc(changes, func(ch catalog.Change) bool { return ch.Op == catalog.Delete }) {
+		changes = deletedTopics{tp}.postpone(changes)
 		end := tp.broker.BeginTopicDeletion()
 		defer end()
 	}
 	a := core.NewChanges(changes...)
 	err = tp.broker.Node.Append(tp.broker.Limits.Aborted, a)
+	if changes[0].Op == catalog.Undelete {
+		tp.broker.Storage.NoteUndelete()
+	}
 	offset := tp.broker.OffsetOf(a, err)
 	if err == nil {
 		refused = a.ChangeErrors
 	}
 	for i := range changes {
 		if err != nil || refused[i] == nil {
-			tp.broker.LogChangeAt(offset, by, err, topicEvents[changes[i].Op], topicAttrs(&changes[i])...)
+			tp.broker.LogChangeAt(offset, by, err, topicEvent(&changes[i]), topicAttrs(&changes[i])...)
 		}
 	}
 	return refused, err

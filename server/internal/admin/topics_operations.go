@@ -119,6 +119,8 @@ func checkUnusedFields(ch *api.TopicChange) error {
 		member = "partitions"
 	case len(ch.Settings) > 0 && (ch.Op == api.DeleteTopic || ch.Op == api.GrowTopic):
 		member = "settings"
+	case ch.Purge && ch.Op != api.DeleteTopic:
+		member = "purge"
 	case ch.Source != "" && (!ch.Import || ch.Op != api.CreateTopic):
 		member = "source"
 	case ch.First != 0 && (!ch.Import || ch.Op == api.CreateTopic):
@@ -139,6 +141,7 @@ func changeOf(in *api.TopicChange) Change {
 		Import:     in.Import,
 		Source:     in.Source,
 		First:      in.First,
+		Purge:      in.Purge,
 	}
 	for _, s := range in.Settings {
 		setting := SettingChange{Name: s.Name, Value: s.Value}

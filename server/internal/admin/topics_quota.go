@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"cmp"
 	"slices"
 
 	"github.com/zue-log/zue/internal/units"
@@ -13,11 +14,12 @@ import (
 
 // partitionQuotas returns the quotas against which a change counts.
 func (tp *Topics) partitionQuotas(ch catalog.Change) []api.Quota {
-	addsPartitions := ch.Op == catalog.Create || ch.Op == catalog.Grow
-	if !addsPartitions || wire.ReservedTopic(ch.Name) {
+	addsPartitions := ch.Op == catalog.Create || ch.Op == catalog.Grow || ch.Op == catalog.Undelete
+	name := cmp.Or(ch.NewName, ch.Name)
+	if !addsPartitions || wire.ReservedTopic(name) {
 		return nil
 	}
-	return tp.broker.Users.Quotas().OfTopic(api.PartitionCount, ch.Name)
+	return tp.broker.Users.Quotas().OfTopic(api.PartitionCount, name)
 }
 
 // commitTopicsWithinQuotas is like [Topics.commitTopics], but refuses the changes that would give a prefix too many
@@ -64,7 +66,7 @@ func (tp *Topics) commitTopicsWithinQuotas(c *broker.Caller, request topicChange
 
 // countNewPartitions adds the partitions of a valid change to the counts of its prefixes, unless that exceeds a quota.
 func (tp *Topics) countNewPartitions(ch catalog.Change, counts map[string]int64) error {
-	existing, _ := tp.broker.Catalog.Lookup(ch.Name)
+	existing, _ := tp.broker.Catalog.Lookup(cmp.Or(ch.NewName, ch.Name))
 	added := int64(ch.Partitions) - int64(len(existing.Partitions))
 	quotas := tp.partitionQuotas(ch)
 	for _, q := range quotas {

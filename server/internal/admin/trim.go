@@ -173,7 +173,8 @@ func (tp *Topics) commitTrims(c *broker.Caller, trims []*Trim) {
 	a := core.NewControl(catalog.AdvanceLogStarts(anySettingsVersion, starts...))
 	defer c.Meter.Timer.Begin(slow.Commit).End()
 	err := b.Node.Append(b.Limits.Aborted, a)
-	oneIsInvalid := errors.As(err, new(*storage.OffsetError)) || errors.Is(b.Error(err), errcode.UnknownTopic)
+	oneIsInvalid := errors.As(err, new(*storage.OffsetError)) || errors.Is(b.Error(err), errcode.UnknownTopic) ||
+		errors.Is(err, catalog.ErrProtected)
 	if half := len(trims) / 2; oneIsInvalid && half > 0 { // the core has refused all of them
 		tp.commitTrims(c, trims[:half])
 		tp.commitTrims(c, trims[half:])

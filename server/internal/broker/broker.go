@@ -32,6 +32,7 @@ import (
 	"github.com/zue-log/zue/server/internal/limit"
 	"github.com/zue-log/zue/server/internal/outage"
 	"github.com/zue-log/zue/server/internal/quota"
+	"github.com/zue-log/zue/server/internal/settings"
 	"github.com/zue-log/zue/storage"
 )
 
@@ -54,6 +55,7 @@ type Options struct {
 	// AuditInterval is the time between two calls of [audit.Log.Flush]. With 0, the broker never calls it.
 	AuditInterval time.Duration
 	Logger        *slog.Logger
+	Settings      settings.Values // of the cluster
 }
 
 // Broker serves the log of a node. Its methods may be called concurrently. Unlike those of a [Caller], they and the
@@ -61,7 +63,7 @@ type Options struct {
 // protocol.
 type Broker struct {
 	Options
-	Catalog *catalog.Reader // the metadata of topics, producers and transactions
+	Catalog *catalog.Reader // the metadata of topics, producers and transactions, without hidden topics
 	Audit   *audit.Log
 	Traffic *quota.Traffic  // the byte rates and the usage of clients
 	Storage *quota.Storage  // the bytes that prefixes store
@@ -70,21 +72,26 @@ type Broker struct {
 	// read has found damage since.
 	DamageCount atomic.Int64
 
-	partitions partition.Reader      // reads partitions with ReadUncommitted
-	names      topicNames            // caches the topic name of each partition
+	partitions partition.Reader // reads partitions with ReadUncommitted
+	topics     topicState
 	deadlines  *deadlines            // of long polls
 	operations map[string]*Operation // the handlers of administrative operations, by name
 	writeLoad  loadSampler           // decides which nodes may serve replays
 	refusals   refusals              // counts the batches that were refused for their contents
-	deleting   sync.RWMutex          // locked to delete topics; BlockTopicDeletions read-locks it to prevent that
 	tasks      sync.WaitGroup        // the goroutines that report outages and flush the audit log
+}
+
+// topicState is what the broker keeps about the topics, apart from the catalog.
+type topicState struct {
+	names    topicNames   // caches the topic name of each partition
+	deleting sync.RWMutex // locked to delete topics; BlockTopicDeletions read-locks it to prevent that
 }
 
 // New returns a broker, and starts its goroutines. The caller must call Wait.
 func New(o Options) *Broker {
 	b := &Broker{
 		Options:    o,
-		Catalog:    o.Node.Catalog(),
+		Catalog:    o.Node.Catalog().Visible(),
 		Traffic:    quota.NewTraffic(),
 		Outages:    outage.NewTracker(outage.Options{Log: o.Log, Node: o.Node, Cluster: o.Cluster, Limits: o.Limits}),
 		partitions: o.Node.Partitions().With(partition.ReadUncommitted),
@@ -92,6 +99,7 @@ func New(o Options) *Broker {
 		operations: map[string]*Operation{},
 		writeLoad:  loadSampler{sampledAt: o.Limits.Started},
 	}
+	b.partitions.Catalog = b.Catalog
 	b.Audit = audit.NewLog(auditStore{b}, uint16(o.Self), o.Logger)
 	b.Storage = quota.NewStorage(quota.StorageOptions{
 		Quotas: o.Users.Quotas, Log: o.Log, Catalog: b.Catalog, Node: o.Node, DiskTight: o.DiskTight, Limits: o.Limits,

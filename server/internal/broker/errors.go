@@ -54,6 +54,7 @@ var errorMappings = []errorMapping{
 	{catalog.ErrExists, errcode.TopicExists},
 	{catalog.ErrCount, errcode.InvalidPartitions},
 	{catalog.ErrSetting, errcode.InvalidSetting},
+	{catalog.ErrProtected, errcode.PolicyRefusal},
 	{catalog.ErrInvalid, errcode.InvalidTopic},
 	{storage.ErrOutOfRange, errcode.OutOfRange},
 	{storage.ErrNoRecord, errcode.NoRecord},

@@ -118,6 +118,8 @@ func (r *resolver) resolve(p *PartitionRef) (uint32, error) {
 // permission is missing.
 func (c *Caller) topicOf(permission api.Permission, p *PartitionRef) (t Topic, err error) {
 	switch {
+	case p.hasNumber && c.broker.Catalog.Hidden().HasOtherName(p.number, p.topic):
+		return Topic{}, c.broker.Error(catalog.ErrUnknown) // it was undeleted under another name
 	case p.hasNumber: // only the permission can have changed
 	case p.byID:
 		if t, err = c.topicByID(permission, p.id); err != nil {
@@ -145,12 +147,12 @@ func (c *Caller) checkNumber(permission api.Permission, number uint32) error {
 	}
 	// An administrator may use every topic that is not reserved, so only the names of reserved topics need a lookup.
 	if c.Administrator() {
-		if name, reserved := b.names.reserved(b.Catalog, number); reserved {
+		if name, reserved := b.topics.names.reserved(b.Catalog, number); reserved {
 			return c.CheckTopic(permission, name)
 		}
 		return nil
 	}
-	name, exists := b.names.lookup(b.Catalog, number)
+	name, exists := b.topics.names.lookup(b.Catalog, number)
 	if !exists {
 		return b.Error(catalog.ErrUnknown)
 	}
@@ -284,7 +286,7 @@ func (c *Caller) LocalLogStartOffset(p PartitionRef) (uint64, error) {
 }
 
 // topicNames maps cluster-wide partition numbers to topic names. Numbers ascend and are never reused, so a cached name
-// never becomes wrong.
+// becomes wrong only if its topic is undeleted under another one.
 type topicNames struct {
 	all      atomic.Pointer[map[uint32]string]
 	building sync.Mutex
@@ -335,12 +337,12 @@ func (n *topicNames) reserved(topics *catalog.Reader, number uint32) (name strin
 
 // lookup returns the name of a partition's topic. On a cache miss, it rebuilds the cache from all topics.
 func (n *topicNames) lookup(topics *catalog.Reader, number uint32) (name string, exists bool) {
-	if name, ok := n.cached(number); ok {
+	if name, ok := n.cached(topics, number); ok {
 		return name, true
 	}
 	n.building.Lock()
 	defer n.building.Unlock()
-	if name, ok := n.cached(number); ok { // another goroutine has just rebuilt the cache
+	if name, ok := n.cached(topics, number); ok { // another goroutine has just rebuilt the cache
 		return name, true
 	}
 	names := map[uint32]string{}
@@ -350,15 +352,15 @@ func (n *topicNames) lookup(topics *catalog.Reader, number uint32) (name string,
 		}
 	}
 	n.all.Store(&names)
-	return n.cached(number)
+	return n.cached(topics, number)
 }
 
 // cached returns the name of a partition's topic, if it is in the cache.
-func (n *topicNames) cached(number uint32) (name string, ok bool) {
+func (n *topicNames) cached(topics *catalog.Reader, number uint32) (name string, ok bool) {
 	if names := n.all.Load(); names != nil {
 		name, ok = (*names)[number]
 	}
-	return name, ok
+	return name, ok && !topics.Hidden().HasOtherName(number, name)
 }
 
 // IsDirect reports whether a resolved partition belongs to a direct topic.

@@ -30,15 +30,15 @@ func (b *Broker) OnBehalfOf(delegation string) Caller {
 // BlockTopicDeletions waits for topic deletions in flight, and blocks new ones until release is called. In between, a
 // partition that was found to exist still exists when an append for it reaches the node.
 func (b *Broker) BlockTopicDeletions() (release func()) {
-	b.deleting.RLock()
-	return b.deleting.RUnlock
+	b.topics.deleting.RLock()
+	return b.topics.deleting.RUnlock
 }
 
 // BeginTopicDeletion waits for the requests that have called [Broker.BlockTopicDeletions], and blocks new ones until
 // end is called.
 func (b *Broker) BeginTopicDeletion() (end func()) {
-	b.deleting.Lock()
-	return b.deleting.Unlock
+	b.topics.deleting.Lock()
+	return b.topics.deleting.Unlock
 }
 
 // Forwarded reports whether another node has passed the request to this one.

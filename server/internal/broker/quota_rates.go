@@ -179,7 +179,7 @@ func (b *Broker) TopicName(p *PartitionRef) string {
 	if p.hasName || p.isWholeLog() {
 		return p.topic
 	}
-	if name, ok := b.names.cached(p.number); ok {
+	if name, ok := b.topics.names.cached(b.Catalog, p.number); ok {
 		return name
 	}
 	t, _ := b.Catalog.TopicOf(p.number)

@@ -32,6 +32,7 @@ import (
 	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/groups"
 	"github.com/zue-log/zue/server/internal/limit"
+	"github.com/zue-log/zue/server/internal/settings"
 	"github.com/zue-log/zue/server/internal/share"
 	"github.com/zue-log/zue/server/internal/slow"
 	"github.com/zue-log/zue/server/internal/txn"
@@ -46,15 +47,8 @@ const (
 	maxExpiryInterval = time.Minute
 )
 
-// Options configure a [Coordinator]. All durations are required.
+// Options configure a [Coordinator].
 type Options struct {
-	// OffsetsRetention is how long the committed offsets of an unused group are kept. TransactionalIDRetention is how
-	// long an unused transactional id is kept.
-	OffsetsRetention, TransactionalIDRetention time.Duration
-	// KeepStaleOffsets keeps offsets beyond OffsetsRetention, until their memory is needed.
-	KeepStaleOffsets bool
-	// MaxTransactionTimeout is the largest transaction.timeout.ms that a producer may request.
-	MaxTransactionTimeout time.Duration
 	// Observer is set only by the simulator.
 	Observer Observer
 }
@@ -122,8 +116,12 @@ func New(b *broker.Broker, node Node, o Options) *Coordinator {
 	return c
 }
 
-// Options returns the coordinator's options.
-func (c *Coordinator) Options() Options { return c.options }
+// offsetsRetention returns how long the committed offsets of an unused group are kept, and whether they then stay until
+// their memory is needed.
+func (c *Coordinator) offsetsRetention() (retention time.Duration, keepStale bool) {
+	retention = c.broker.Settings.Duration(settings.OffsetsRetention)
+	return cmp.Or(retention, catalog.DefaultOffsetsRetention), retention == 0
+}
 
 func (c *Coordinator) now() time.Time { return c.scheduler.Now() }
 
@@ -145,10 +143,13 @@ func (c *Coordinator) newMachine() *txn.Machine {
 		Catalog:   c.catalog(),
 		Members:   limit.NewQuota(limits.Plan.Members, &limits.Reached.Members),
 		Offsets:   limit.NewQuota(limits.Plan.Offsets, &limits.Reached.Offsets),
-		Retention: c.options.OffsetsRetention,
-		KeepStale: c.options.KeepStaleOffsets,
-		Locks:     c.locks,
-		Dropped:   c.drops.add,
+		Retention: c.offsetsRetention,
+		TopicOf: func(partition uint32) string {
+			t, _ := node.Catalog().TopicOf(partition)
+			return t.Name
+		},
+		Locks:   c.locks,
+		Dropped: c.drops.add,
 
 		SafeDefaults: func() bool { return node.Catalog().Level() >= catalog.SafeDefaultsLevel },
 	})
@@ -157,7 +158,7 @@ func (c *Coordinator) newMachine() *txn.Machine {
 	m.SetClock(c.now(), low, high)
 	machine := txn.New(m, txn.Config{
 		Memory:      limit.NewQuota(limits.Plan.Transactions, &limits.Reached.Transactions),
-		Retention:   c.options.TransactionalIDRetention,
+		Retention:   func() time.Duration { return c.broker.Settings.Duration(settings.TransactionalIDRetention) },
 		Elected:     c.elected,
 		BootstrapID: node.Catalog().Producers().BootstrapID,
 		MayBegin:    c.mayBegin,
@@ -284,7 +285,9 @@ func (c *Coordinator) maintain() {
 			loadedAt = c.now()
 			lastExpiry = loadedAt
 		}
-		interval := min(c.options.OffsetsRetention/10, c.options.TransactionalIDRetention/10, maxExpiryInterval)
+		offsets, _ := c.offsetsRetention()
+		ids := c.broker.Settings.Duration(settings.TransactionalIDRetention)
+		interval := min(offsets/10, ids/10, maxExpiryInterval)
 		if c.now().Sub(lastExpiry) > interval {
 			c.Expire()
 			lastExpiry = c.now()

@@ -55,7 +55,7 @@ func (c *Coordinator) evictStaleOffsets() {
 // it logs the reason, and ok is false.
 func (c *Coordinator) expireOffsets(group string, withStale bool) (deleted int, ok bool) {
 	expired := func(m *txn.Machine, now time.Time) []groups.Partition {
-		return m.Expired(now, group, c.deleted, withStale)
+		return m.Expired(now, group, purgedIn(c.node), withStale)
 	}
 	// Each round deletes as many offsets as fit into one log entry.
 	for len(peek(c, expired)) > 0 {

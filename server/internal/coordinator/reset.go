@@ -100,7 +100,7 @@ func (c *Coordinator) effectOf(group string, isShareGroup bool, offsets []Offset
 		var e api.ResetEffect
 		for _, o := range offsets {
 			to := uint64(o.Next)
-			u, _ := c.node.Catalog().Usage(o.Partition.Number()) // it is empty if the topic was just deleted
+			u, _ := c.node.Catalog().Visible().Usage(o.Partition.Number()) // it is empty if the topic was just deleted
 			e.Lag += u.End - min(to, u.End)
 			if isShareGroup {
 				repeated, failed, skipped := m.Shares.PreviewMove(group, o.Partition.Number(), to, u.Start)

@@ -99,7 +99,9 @@ func (c *Coordinator) writeDeadLetters() {
 // UnwrittenDeadLetters returns, by share group, the number of failed records whose dead letters are not written yet.
 // Groups without any are omitted. It checks no permissions.
 func (c *Coordinator) UnwrittenDeadLetters() map[string]int {
-	return peek(c, func(m *txn.Machine, _ time.Time) map[string]int { return m.Shares.UnwrittenDeadLetters() })
+	return peek(c, func(m *txn.Machine, _ time.Time) map[string]int {
+		return m.Shares.UnwrittenDeadLetters(c.deleted)
+	})
 }
 
 // flushDeadLetters appends as many of a group's unwritten dead letters as fit into one log entry. It skips those that
@@ -107,6 +109,7 @@ func (c *Coordinator) UnwrittenDeadLetters() map[string]int {
 // could use up deadLetterTime on every attempt.
 func (c *Coordinator) flushDeadLetters(group string, retry bool) error {
 	dead := peek(c, func(m *txn.Machine, _ time.Time) []share.DeadLetter { return m.Shares.DeadLetters(group) })
+	dead = slices.DeleteFunc(dead, func(l share.DeadLetter) bool { return c.deleted(l.Partition) })
 	if retry && len(dead) > 0 {
 		first := c.scheduler.IntN(len(dead))
 		dead = slices.Concat(dead[first:], dead[:first])

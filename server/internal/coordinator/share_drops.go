@@ -138,7 +138,7 @@ func (c *Coordinator) expireJobs(group string) {
 
 // logStart returns the log start offset of a partition, or 0 if it was deleted.
 func (c *Coordinator) logStart(partition uint32) uint64 {
-	u, _ := c.node.Catalog().Usage(partition)
+	u, _ := c.node.Catalog().Visible().Usage(partition)
 	return u.Start
 }
 

@@ -493,8 +493,8 @@ func (c *Coordinator) EndShareSession(group string, h share.Holder) {
 	})
 }
 
-// deleted reports whether a partition was deleted.
+// deleted reports whether a partition was deleted, even if that can still be undone.
 func (c *Coordinator) deleted(partition uint32) bool {
-	_, err := c.node.Catalog().Usage(partition)
+	_, err := c.node.Catalog().Visible().Usage(partition)
 	return errors.Is(err, catalog.ErrUnknown)
 }

@@ -75,7 +75,7 @@ func (c *Coordinator) fillShareProgress(m *txn.Machine, group string, queues []Q
 	settings := m.Shares.Settings(group)
 	for i := range queues {
 		q := &queues[i]
-		b, err := c.node.Catalog().View(q.Partition.Number())
+		b, err := c.node.Catalog().Visible().View(q.Partition.Number())
 		if q.Err != nil || err != nil {
 			continue
 		}
@@ -284,11 +284,11 @@ func (c *Coordinator) partitionsOf(topics []RemovedTopic) map[uint32]bool {
 // errors, because the next periodic call tries again.
 func (c *Coordinator) forgetDeletedPartitions(group string) {
 	partitions := peek(c, func(m *txn.Machine, _ time.Time) []uint32 { return m.Shares.Partitions(group) })
-	more := slices.ContainsFunc(partitions, c.deleted)
+	more := slices.ContainsFunc(partitions, purgedIn(c.node))
 	var err error
 	for more && err == nil {
 		err = c.runner.Write(c.limits.Stopping, func(m *txn.Machine, _ time.Time) (change statelog.Change, _ error) {
-			change, more = m.Shares.Forget(group, c.deleted)
+			change, more = m.Shares.Forget(group, purgedIn(c.node))
 			return change, nil
 		})
 	}

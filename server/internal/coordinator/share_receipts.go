@@ -150,7 +150,7 @@ func (c *Coordinator) endsOf(topic string) (ends []catalog.Position) {
 	}
 	t, _ := c.node.Catalog().Lookup(topic)
 	for _, number := range t.Partitions {
-		u, _ := c.node.Catalog().Usage(number) // it is empty if the topic was just deleted
+		u, _ := c.node.Catalog().Visible().Usage(number) // it is empty if the topic was just deleted
 		ends = append(ends, catalog.Position{Partition: number, Offset: u.End})
 	}
 	return ends

@@ -15,6 +15,7 @@ import (
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/groups"
+	"github.com/zue-log/zue/server/internal/settings"
 	"github.com/zue-log/zue/server/internal/slow"
 	"github.com/zue-log/zue/server/internal/txn"
 	"github.com/zue-log/zue/storage/batch"
@@ -45,7 +46,7 @@ func (c *Coordinator) initTransactionsAs(
 		return txn.NoProducer, err
 	case !txn.ValidID(r.ID) || halfSpecified:
 		return txn.NoProducer, errcode.InvalidRequest
-	case timeout <= 0 || timeout > c.options.MaxTransactionTimeout:
+	case timeout <= 0 || timeout > c.broker.Settings.Duration(settings.MaxTransactionTimeout):
 		return txn.NoProducer, errcode.InvalidTransactionTimeout
 	}
 	var before txn.Description

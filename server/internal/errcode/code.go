@@ -14,6 +14,7 @@ var codes = map[Kind]wire.Code{
 	QuotaExceeded:      wire.CodeQuotaExceeded,
 	DiskFull:           wire.CodeLogFull,
 	ChangeRefused:      wire.CodeChangeRefused,
+	PolicyRefusal:      wire.CodeChangeRefused,
 	InvalidRequest:     wire.CodeInvalidMessage,
 	Contradiction:      wire.CodeInvalidMessage,
 	InvalidRecord:      wire.CodeInvalidMessage,

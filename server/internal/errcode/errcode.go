@@ -24,6 +24,7 @@ const (
 	Overloaded        Kind = "the server is overloaded"
 	DiskFull          Kind = "the disk is full"
 	ChangeRefused     Kind = "the cluster refuses the change"
+	PolicyRefusal     Kind = "a protection refuses the change"
 )
 
 // Errors about topics and records.

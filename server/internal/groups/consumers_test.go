@@ -40,7 +40,7 @@ func newScene(t *testing.T, memory int64, partitions int32) *scene {
 func (s *scene) failOver() {
 	s.Machine = New(Config{
 		Members: limit.NewQuota(s.memory, new(limit.Counter)), Offsets: limit.NewQuota(s.memory, new(limit.Counter)),
-		Catalog: topicsFor{scene: s}, Retention: time.Hour,
+		Catalog: topicsFor{scene: s}, Retention: func() (time.Duration, bool) { return time.Hour, false },
 	})
 	for i := range s.log {
 		require.NoError(s.t, s.Apply(&s.log[i]))

@@ -29,9 +29,13 @@ func (m *Machine) Expired(
 		unused = m.unusedOffsets(group, earliest)
 		m.markStale(group, unused)
 	}
+	_, keepStale := m.config.Retention()
 	for name, o := range g.byPartition {
-		if deleted(o.partitionNumber) || unused[name] && (withStale || !o.stale) {
-			expired = append(expired, name.partition(o.partitionNumber))
+		p := name.partition(o.partitionNumber)
+		isEvicted := withStale && o.stale && (unused[name] || mover{machine: m}.isHidden(p))
+		isKept := keepStale && o.retentionMillis == defaultRetention
+		if deleted(p.Number) || isEvicted || unused[name] && !isKept {
+			expired = append(expired, p)
 		}
 	}
 	slices.SortFunc(expired, Partition.Compare)
@@ -62,20 +66,23 @@ func (m *Machine) unusedOffsets(group string, nowMillis int64) map[partitionName
 	return unused
 }
 
-// markStale marks those of a group's unused offsets as stale for which nobody has requested a retention. Only a
-// commit clears the mark. If a returning member did, its visit could push the offsets' owner beyond the quota.
+// markStale marks those of a group's unused offsets as stale for which nobody has requested a retention, and
+// those in hidden topics. Only a commit clears the mark. If a returning member did, its visit could push the offsets'
+// owner beyond the quota.
 func (m *Machine) markStale(group string, unused map[partitionName]bool) {
 	g, state := m.offsets[group], m.Overview(group).State
 	g.staleSince = 0
 	allStale := true
+	_, keepStale := m.config.Retention()
 	for name, o := range g.byPartition {
-		if unused[name] && m.config.KeepStale && o.retentionMillis == defaultRetention {
+		isHidden := mover{machine: m}.isHidden(name.partition(o.partitionNumber))
+		if isHidden || unused[name] && keepStale && o.retentionMillis == defaultRetention {
 			m.chargeOffset(name, o, -1)
 			o.stale = true
 			m.chargeOffset(name, o, +1)
 			g.byPartition[name] = o
 			since, _ := m.retentionOf(o, g, state)
-			g.staleSince = max(g.staleSince, since)
+			g.staleSince = max(g.staleSince, since, 1)
 		}
 		allStale = allStale && o.stale
 	}
@@ -147,5 +154,6 @@ func (m *Machine) retentionOf(o storedOffset, g *groupOffsets, state State) (sin
 	if state == Empty {
 		since = max(since, g.emptySince)
 	}
-	return since, m.config.Retention.Milliseconds()
+	retention, _ := m.config.Retention()
+	return since, retention.Milliseconds()
 }

@@ -18,7 +18,7 @@ func TestLoadedStaleOffsetsAreNotCharged(t *testing.T) {
 		c.expired(time.Duration(time.Now().UnixNano())) // sets the clock
 		require.NoError(t, c.Commit("", "", -1, 1, 3))
 		quota := limit.NewQuota(1<<20, new(limit.Counter))
-		m := New(Config{Members: quota, Offsets: quota, Retention: time.Hour, KeepStale: true})
+		m := New(Config{Members: quota, Offsets: quota, Retention: func() (time.Duration, bool) { return time.Hour, true }})
 		for _, r := range peek(c, func(*Machine) []storage.Record { return c.log.Records }) {
 			require.NoError(t, m.Apply(&r))
 		}

@@ -174,10 +174,12 @@ type Config struct {
 	Members, Offsets *limit.Quota
 	// Catalog translates topic ids for classic members of KIP-848 groups, which know topics only by name.
 	Catalog Catalog
-	// Retention is how long a committed offset is kept when no member needs it.
-	Retention time.Duration
-	// KeepStale keeps an offset beyond Retention, until its memory is needed.
-	KeepStale bool
+	// Retention returns how long a committed offset is kept when no member needs it, and whether it then stays until
+	// its memory is needed.
+	Retention func() (_ time.Duration, keepStale bool)
+	// TopicOf returns the name of a partition's topic, which may be hidden, or "" if there is none. If TopicOf is nil,
+	// no topic is ever hidden or renamed.
+	TopicOf func(partition uint32) string
 	// Locks keeps the record locks of share groups, so that they survive if the Machine is replaced within a Raft term.
 	Locks *share.Locks
 	// Dropped is called when share groups have given up on records without writing dead letters.

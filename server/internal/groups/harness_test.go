@@ -33,7 +33,7 @@ func newCoordinator(t *testing.T) *coordinator { return load(t, 16<<20, statelog
 func load(t *testing.T, memory int64, log statelog.Change) *coordinator {
 	c := &coordinator{t: t, members: limit.NewQuota(memory, new(limit.Counter))}
 	c.machine = New(Config{
-		Members: c.members, Offsets: limit.NewQuota(memory, new(limit.Counter)), Retention: time.Hour,
+		Members: c.members, Offsets: limit.NewQuota(memory, new(limit.Counter)), Retention: func() (time.Duration, bool) { return time.Hour, false },
 	})
 	c.write(func(*Machine, time.Time) statelog.Change { return log })
 	c.write((*Machine).Tick)

@@ -316,11 +316,10 @@ func (m *Machine) Commit(now time.Time, group string, r *CommitRequest) (c state
 		return c, err
 	}
 	m.scheduleSave(now, group)
-	stored := m.stored(group)
 	// Map order is random, but a simulation must be repeatable.
 	for _, p := range slices.SortedFunc(maps.Keys(r.Offsets), Partition.Compare) {
-		// A recreated topic has higher partition numbers. Never replace its offset with one for the deleted topic.
-		if stored[p.name()].partitionNumber <= p.Number {
+		var ok bool
+		if c.Records, ok = (mover{m, group, now}).vacate(c.Records, p); ok {
 			c.Records = append(c.Records, r.record(group, p, now, m.clock.latest(now)))
 		}
 	}

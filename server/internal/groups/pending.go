@@ -2,9 +2,9 @@ package groups
 
 import (
 	"bytes"
+	"cmp"
 	"slices"
 	"time"
-	"unique"
 
 	"github.com/twmb/franz-go/pkg/kbin"
 
@@ -60,17 +60,22 @@ func (m *Machine) CommitPending(now time.Time, pending []PendingOffset) (records
 		key := kbin.Reader{Src: p.Key}
 		key.Int16() // offsetKind
 		group := key.String()
-		stored := m.stored(group)[partitionName{unique.Make(key.UnsafeString()), key.Int32()}]
 		offset, _ := parseOffset(p.Value, p.Header, 0) // the header has the commit order, so the 0 is unused
-		sentEarlier := offset.commitOrder < stored.commitOrder
-		topicRecreated := offset.partitionNumber < stored.partitionNumber // a new topic gets higher numbers
-		if sentEarlier || topicRecreated {
+		v := mover{m, group, now}
+		target := Partition{key.String(), key.Int32(), offset.partitionNumber}
+		target.Topic = cmp.Or(v.topicOf(target), target.Topic) // the topic may have been hidden or undeleted since
+		stored := m.stored(group)[target.name()]
+		if sentEarlier := offset.commitOrder < stored.commitOrder; sentEarlier && stored.partitionNumber == target.Number {
+			continue
+		}
+		var ok bool
+		if records, ok = v.vacate(records, target); !ok {
 			continue
 		}
 		// A group without members needs a metadata record once it has offsets.
 		m.scheduleSave(now, group)
 		headers := []batch.RecordHeader{{Key: headerKey, Value: p.Header}}
-		records = append(records, batch.Record{Key: p.Key, Value: p.Value, Headers: headers})
+		records = append(records, batch.Record{Key: OffsetKey(group, target), Value: p.Value, Headers: headers})
 	}
 	return records
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/limit"
+	"github.com/zue-log/zue/server/internal/settings"
 )
 
 // Metadata describes the nodes, and some or all topics. Required permission: describe on each topic.
@@ -146,7 +147,7 @@ func (s *session) findByName(r *kmsg.MetadataRequest) (found []foundTopic) {
 	var creationErrs map[string]error
 	clientAllowsCreation := r.Version < 4 || r.AllowAutoTopicCreation
 	// Create nothing while the server is still creating the topics that are configured for its startup.
-	if s.options.AutoCreate && !s.options.Topics.SettingUp() && clientAllowsCreation {
+	if s.options.Settings.On(settings.AutoCreateTopics) && !s.options.Topics.SettingUp() && clientAllowsCreation {
 		creationErrs = s.autoCreate(names)
 	}
 	for _, name := range names {
@@ -245,7 +246,7 @@ func (cluster *placement) describeTopic(f foundTopic) kmsg.MetadataResponseTopic
 // autoCreate creates those of the named topics that do not exist, if the user is allowed to. It returns, by topic name,
 // the error to report if a topic is still missing afterwards.
 func (s *session) autoCreate(names []string) map[string]error {
-	c, partitions := &s.caller, s.options.DefaultPartitions
+	c, partitions := &s.caller, int(s.options.Settings.Get(settings.DefaultPartitions))
 	var changes []admin.Change
 	for _, name := range names {
 		_, err := c.Topic(name)

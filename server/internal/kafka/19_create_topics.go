@@ -15,6 +15,7 @@ import (
 	"github.com/zue-log/zue/server/internal/admin"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/errcode"
+	"github.com/zue-log/zue/server/internal/settings"
 )
 
 // CreateTopics creates topics. Required permission: create on each topic. The response has their settings if the client
@@ -52,7 +53,7 @@ func createTopics(s *session, r *kmsg.CreateTopicsRequest, resp *kmsg.CreateTopi
 		}
 	}
 	for i, in := range topics {
-		changes[i] = cluster.topicCreation(in, s.options.DefaultPartitions)
+		changes[i] = cluster.topicCreation(in, int(s.options.Settings.Get(settings.DefaultPartitions)))
 		if repeated[in.Topic] {
 			changes[i].Err = errRepeated
 		}

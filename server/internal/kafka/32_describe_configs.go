@@ -14,7 +14,7 @@ import (
 // DescribeConfigs returns the settings of topics, groups and this node. Required permission: describe-configs on the
 // topic, group or cluster.
 //
-//   - A node describes only the settings that mean something in Zue. They are read-only.
+//   - A node describes only the settings that mean something in Zue. Only those of the cluster can change.
 //   - Broker loggers and client metrics subscriptions have no settings.
 func init() {
 	register(requestType{
@@ -167,8 +167,8 @@ func (c *config) describe(r *kmsg.DescribeConfigsRequest) kmsg.DescribeConfigsRe
 	out := kmsg.DescribeConfigsResponseResourceConfig{
 		Name: c.name, Value: new(c.value), ReadOnly: c.readOnly, Source: c.source, ConfigType: c.kind,
 		// Only version 0 has IsDefault. A topic's or group's setting is a default unless it is overridden. A broker's
-		// setting, which is read-only, must also have the built-in value.
-		IsDefault: !c.overridden() && (c.source == kmsg.ConfigSourceDefaultConfig || !c.readOnly),
+		// setting must also have the built-in value.
+		IsDefault: !c.overridden() && (c.source == kmsg.ConfigSourceDefaultConfig || c.topic != nil || c.group != nil),
 	}
 	if r.IncludeSynonyms {
 		out.ConfigSynonyms = c.synonyms()

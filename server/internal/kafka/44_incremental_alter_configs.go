@@ -10,10 +10,11 @@ import (
 	"github.com/zue-log/zue/server/internal/admin"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/errcode"
+	"github.com/zue-log/zue/server/internal/settings"
 )
 
-// IncrementalAlterConfigs changes some settings of topics and groups. Required permission: alter-configs on each
-// resource. See alterConfigs for the rules.
+// IncrementalAlterConfigs changes some settings of topics, groups and the cluster. Required permission: alter-configs
+// on each resource, and an administrator for the cluster's settings. See alterConfigs for the rules.
 func init() {
 	register(requestType{
 		key: kmsg.IncrementalAlterConfigs, minVersion: 0, maxVersion: 1,
@@ -72,8 +73,8 @@ func (a *alteration) add(name string, kafkaOp kmsg.IncrementalAlterConfigOp, val
 }
 
 // alterConfigs applies the alterations, or only validates them if dryRun is set, and returns nil or an error for each.
-// All topic changes are committed in one log entry, and each group's changes in an entry of their own. Other resources
-// have no settings that clients can change: see checkIgnorable.
+// All topic changes are committed in one log entry, and those of each group and of the cluster in an entry of their
+// own. Other resources have no settings that clients can change: see checkIgnorable.
 func (s *session) alterConfigs(all []alteration, dryRun bool) []error {
 	var changes []admin.Change
 	var positions []int // positions[i] is the index in all from which changes[i] comes
@@ -92,16 +93,17 @@ func (s *session) alterConfigs(all []alteration, dryRun bool) []error {
 			errs[i] = errcode.New(errcode.InvalidRequest, "the request names a setting of this resource more than once")
 		case a.kind == kmsg.ConfigResourceTypeGroupConfig:
 			errs[i] = s.alterGroup(a, &cluster, dryRun)
+		case a.configResource == configResource{kind: kmsg.ConfigResourceTypeBroker}:
+			errs[i] = alterCluster(s, a, &cluster, dryRun)
 		case a.kind != kmsg.ConfigResourceTypeTopic:
 			errs[i] = s.checkIgnorable(a, &cluster)
 		case a.name == "":
 			errs[i] = errcode.New(errcode.InvalidRequest, "the name of the topic is empty")
 		default:
-			settings := slices.DeleteFunc(a.settings, removesUnknown)
 			changes = append(changes, admin.Change{
 				Op:       api.AlterTopic,
 				Name:     a.name,
-				Settings: settings,
+				Settings: slices.DeleteFunc(a.settings, removesUnknown),
 				Replace:  a.replace,
 			})
 			positions = append(positions, i)
@@ -162,6 +164,9 @@ func (s *session) checkIgnorable(a *alteration, cluster *clusterView) error {
 		ignored := slices.ContainsFunc(ignoredNodeSettings, matches)
 		switch {
 		case c.Op == admin.UnsetSetting, a.kind == kmsg.ConfigResourceTypeBroker && ignored:
+		case a.kind == kmsg.ConfigResourceTypeBroker && settings.FindKafka(c.Name) != nil:
+			return errcode.New(errcode.InvalidRequest,
+				"%s is the same on all nodes: change it with --entity-default instead of for one broker", c.Name)
 		case a.kind == kmsg.ConfigResourceTypeBroker, a.kind == kmsg.ConfigResourceTypeBrokerLogger:
 			return errcode.New(errcode.InvalidRequest,
 				"%s cannot change while the node runs: set a flag of zue-server, or change a topic", c.Name)

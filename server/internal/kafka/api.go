@@ -64,6 +64,7 @@ var codes = map[errcode.Kind]*kerr.Error{
 	errcode.InvalidPattern:     kerr.InvalidRegularExpression,
 	errcode.InvalidRecord:      kerr.InvalidRecord,
 	errcode.Importing:          kerr.PolicyViolation,
+	errcode.PolicyRefusal:      kerr.PolicyViolation,
 	errcode.QuotaExceeded:      kerr.PolicyViolation,
 	errcode.NoSchema:           kerr.InvalidRecord,
 	errcode.NoKey:              kerr.InvalidRecord,

@@ -8,6 +8,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/zue-log/zue/server/internal/broker"
+	"github.com/zue-log/zue/server/internal/settings"
 )
 
 // A consumer that names its rack has asked to read from a follower. Any other consumer has not, so a follower's failure
@@ -49,7 +50,7 @@ func isMovableLibrary(name, version string) bool {
 func (s *session) redirectorFor(r *kmsg.FetchRequest) *broker.Redirector {
 	movable := s.movableLibrary || (s.librdkafka && r.Version >= movableLibrdkafkaVersion)
 	s.redirector.Movable = movable && r.Version >= readReplicaVersion
-	s.redirector.StaysWithLeader = !s.options.SpreadReplays
+	s.redirector.StaysWithLeader = !s.options.Settings.On(settings.SpreadReplays)
 	s.redirector.Rack = r.Rack
 	s.redirector.Voters = s.options.Direct
 	s.redirector.External = s.External()

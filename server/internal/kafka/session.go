@@ -29,6 +29,7 @@ import (
 	"github.com/zue-log/zue/server/internal/conn"
 	"github.com/zue-log/zue/server/internal/coordinator"
 	"github.com/zue-log/zue/server/internal/direct"
+	"github.com/zue-log/zue/server/internal/settings"
 )
 
 // Options configure the Kafka protocol handler. All fields are required.
@@ -39,14 +40,9 @@ type Options struct {
 	Topics      *admin.Topics
 	Users       *admin.Users
 	Nodes       *admin.Nodes
-	// AutoCreate allows Metadata requests to create missing topics.
-	AutoCreate bool
-	// SpreadReplays lets the leader send consumers that are replaying history to its followers.
-	SpreadReplays bool
+	Settings    settings.Values
 	// SSO offers the SASL mechanism OAUTHBEARER.
 	SSO bool
-	// DefaultPartitions is the number of partitions of a new topic, unless the client names one.
-	DefaultPartitions int
 	// CleanInterval and SegmentBytes are only reported by DescribeConfigs.
 	CleanInterval time.Duration
 	SegmentBytes  int64

@@ -6,7 +6,6 @@ import (
 	"net"
 	"slices"
 	"strconv"
-	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -14,6 +13,7 @@ import (
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/server/internal/admin"
 	"github.com/zue-log/zue/server/internal/groups"
+	"github.com/zue-log/zue/server/internal/settings"
 )
 
 // config is a setting of a topic, a group or a node, as Kafka's clients see it.
@@ -40,11 +40,11 @@ var configTypes = map[admin.SettingType]kmsg.ConfigType{
 const minInSync = "min.insync.replicas"
 
 // defaultSource returns the source that DescribeConfigs reports for a topic setting that is not overridden: the cluster
-// for min.insync.replicas, the static broker configuration if the server's options set the default, and otherwise the
-// built-in default.
+// for min.insync.replicas and for stored values, the static broker configuration if the server's options set the
+// default, and otherwise the built-in default.
 func defaultSource(s *admin.Setting) kmsg.ConfigSource {
 	switch {
-	case s.Name == minInSync:
+	case s.Name == minInSync, s.Stored:
 		return kmsg.ConfigSourceDynamicDefaultBrokerConfig
 	case s.Configured:
 		return kmsg.ConfigSourceStaticBrokerConfig
@@ -139,7 +139,7 @@ func topicDefaultConfigs(defaults []admin.Setting) (all []config) {
 		name, doc := d.ID.BrokerName(), d.ID.Doc()
 		meaningfulInZue := doc != ""
 		// A node's log.segment.bytes is not a topic default: it comes from --segment-size.
-		if name != "" && meaningfulInZue && d.Name != "segment.bytes" {
+		if name != "" && meaningfulInZue && d.Name != "segment.bytes" && settings.FindKafka(name) == nil {
 			all = append(all, config{
 				name:     name,
 				value:    d.Value,
@@ -155,7 +155,7 @@ func topicDefaultConfigs(defaults []admin.Setting) (all []config) {
 
 // nodeConfigs returns the settings of this node, under the names that they have in Kafka.
 func (s *session) nodeConfigs(cluster *clusterView, defaults []admin.Setting) []config {
-	all := topicDefaultConfigs(defaults)
+	all := append(topicDefaultConfigs(defaults), clusterConfigs(s.options.Settings)...)
 	// add adds a setting. Its source is reported as DEFAULT_CONFIG if the value equals Kafka's default.
 	add := func(name string, kind kmsg.ConfigType, value, kafkaDefault any, doc string) {
 		c := config{
@@ -178,8 +178,6 @@ func (s *session) nodeConfigs(cluster *clusterView, defaults []admin.Setting) []
 	add("broker.id", integer, cluster.self, nil, "The number of this node.")
 	add("process.roles", list, "broker,controller", nil, "Each node has both roles.")
 	add("advertised.listeners", list, s.listener(cluster), nil, "The address at which clients reach this node.")
-	add("auto.create.topics.enable", boolean, o.AutoCreate, true, "--auto-create-topics")
-	add("num.partitions", integer, o.DefaultPartitions, 1, "--default-partitions")
 	add("default.replication.factor", integer, len(cluster.voters), 1, "Each voter has a copy of each partition.")
 	add("delete.topic.enable", boolean, true, true, "Topics can be deleted.")
 	add("log.segment.bytes", integer, o.SegmentBytes, 1<<30, "--segment-size. All topics share the segments.")
@@ -189,12 +187,6 @@ func (s *session) nodeConfigs(cluster *clusterView, defaults []admin.Setting) []
 	add("socket.request.max.bytes", integer, s.maxRequestBytes(), maxRequest,
 		"The maximum size of a request, derived from --max-memory.")
 	add("max.connections", integer, s.Limits().Plan.Connections, nil, "--max-connections")
-	times := o.Coordinator.Options()
-	add("offsets.retention.minutes", integer, int64(times.OffsetsRetention/time.Minute), 7*24*60, "--offsets-retention")
-	add("transaction.max.timeout.ms", integer, times.MaxTransactionTimeout.Milliseconds(), 3_600_000,
-		"--max-transaction-timeout")
-	add("transactional.id.expiration.ms", integer, times.TransactionalIDRetention.Milliseconds(), 604_800_000,
-		"--transactional-id-retention")
 	add("offsets.topic.num.partitions", integer, 1, nil, "The partitions of "+wire.OffsetsTopic+".")
 	add("offsets.topic.replication.factor", short, len(cluster.voters), 3, "Each voter has a copy of each partition.")
 	add("offset.metadata.max.bytes", integer, groups.MaxMetadata, 4096,

@@ -143,7 +143,7 @@ type topicChange struct {
 // changeNames has the values of topicChange.Change.
 var changeNames = map[catalog.Op]string{
 	catalog.Create: "created", catalog.Delete: "deleted", catalog.Grow: "given more partitions",
-	catalog.Alter: "reconfigured",
+	catalog.Alter: "reconfigured", catalog.Undelete: "undeleted",
 }
 
 // internalTopicAdvice says what it means that the new cluster is missing records of an internal topic.

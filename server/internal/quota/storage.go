@@ -53,10 +53,14 @@ type StorageOptions struct {
 
 // Storage has the usage of the prefixes that have quotas. Its methods may be called concurrently.
 type Storage struct {
-	opts     StorageOptions
-	prefixes prefixAccounts // for the enforcement
-	reports  usageReports   // for lists of quotas, and for metrics
+	opts      StorageOptions
+	prefixes  prefixAccounts // for the enforcement
+	reports   usageReports   // for lists of quotas, and for metrics
+	undeletes atomic.Uint64  // counts the calls of NoteUndelete
 }
+
+// NoteUndelete makes each prefix measure its topics again before its next append.
+func (s *Storage) NoteUndelete() { s.undeletes.Add(1) }
 
 // NewStorage returns a Storage that has measured nothing yet.
 func NewStorage(o StorageOptions) *Storage { return &Storage{opts: o} }
@@ -80,8 +84,8 @@ type prefixAccount struct {
 	removed    int64                  // as last measured: no longer readable, but still on the disk
 	partitions map[uint32]measurement // including deleted ones that may still have bytes on the disk
 
-	// Appends may have bypassed the account unless the term and the quotas are still those of the last measurement.
-	term            uint64
+	// Appends may have bypassed the account unless these three are still those of the last measurement.
+	term, undeletes uint64
 	quotas          *Set
 	nextMeasurement time.Time
 }
@@ -190,13 +194,14 @@ func (a *prefixAccount) admit(s *Storage, q api.Quota, partition uint32, n int64
 	if term == 0 {
 		return core.ErrNotLeader
 	}
-	if term != a.term || quotas != a.quotas {
+	undeletes := s.undeletes.Load()
+	if term != a.term || quotas != a.quotas || undeletes != a.undeletes {
 		// A new leader may not have applied the last appends of its predecessor yet.
 		if err := s.opts.CatchUp(); err != nil {
 			return err
 		}
 		a.measure(s, q.Prefix)
-		a.term, a.quotas = term, quotas
+		a.term, a.quotas, a.undeletes = term, quotas, undeletes
 	}
 	err := a.check(s, q)
 	if err != nil && !time.Now().Before(a.nextMeasurement) {
@@ -241,7 +246,16 @@ func (a *prefixAccount) measure(s *Storage, prefix string) {
 	began := time.Now()
 	// Look at the appends in flight first, so that one that finishes meanwhile counts twice instead of not at all.
 	a.readable, a.removed = a.admitted-a.finished.Load(), 0
-	numbers := slices.AppendSeq(s.PartitionsWithPrefix(prefix), maps.Keys(a.partitions))
+	numbers := s.PartitionsWithPrefix(prefix)
+	slices.Sort(numbers)
+	maps.DeleteFunc(a.partitions, func(number uint32, _ measurement) bool { // undeleted with another prefix
+		if _, hasPrefix := slices.BinarySearch(numbers, number); hasPrefix {
+			return false
+		}
+		t, exists := s.opts.Catalog.TopicOf(number)
+		return exists && !strings.HasPrefix(t.Name, prefix)
+	})
+	numbers = slices.AppendSeq(numbers, maps.Keys(a.partitions))
 	// The time may not suffice for all partitions, so begin with the oldest measurements.
 	slices.SortFunc(numbers, func(x, y uint32) int {
 		return cmp.Or(a.partitions[x].at.Compare(a.partitions[y].at), cmp.Compare(x, y))

@@ -181,15 +181,15 @@ func appendDeadLetters(deadLetters []DeadLetter, partition uint32, dead []Dead) 
 }
 
 // UnwrittenDeadLetters returns, by group, the number of failed records whose dead letters are not written yet. Groups
-// without any are omitted.
-func (m *Machine) UnwrittenDeadLetters() map[string]int {
+// without any are omitted. The records of deleted partitions do not count.
+func (m *Machine) UnwrittenDeadLetters(deleted func(partition uint32) bool) map[string]int {
 	counts := map[string]int{}
 	for name, g := range m.groups {
 		if g.pendingOffsets == 0 {
 			continue
 		}
 		for _, q := range g.queues {
-			if n := q.parked.unwrittenDeadLetters(); n > 0 {
+			if n := q.parked.unwrittenDeadLetters(); n > 0 && !deleted(q.partition) {
 				counts[name] += n
 			}
 		}

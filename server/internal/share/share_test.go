@@ -263,7 +263,7 @@ func TestDeadLetters(t *testing.T) {
 	s.load(nil)
 	waiting := s.DeadLetters("g")
 	require.Equal(t, []DeadLetter{doomed[1], {1, Dead{3, 1, false}}}, waiting)
-	require.Equal(t, map[string]int{"g": 2}, s.UnwrittenDeadLetters())
+	require.Equal(t, map[string]int{"g": 2}, s.UnwrittenDeadLetters(func(uint32) bool { return false }))
 	require.Empty(t, s.WriteDeadLetters("g", []DeadLetters{{doomed, deadLetter}}), "one dead letter is written already")
 	require.Len(t, s.commit(s.WriteDeadLetters("g", []DeadLetters{{waiting, deadLetter}})).Batches, 1)
 	s.load(nil)

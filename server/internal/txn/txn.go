@@ -48,8 +48,8 @@ var NoProducer = Producer{-1, -1}
 type Config struct {
 	// Memory is the quota for transactional ids and their open transactions. Each state machine needs a new one.
 	Memory *limit.Quota
-	// Retention is how long an id stays after its last change, unless it has an open transaction.
-	Retention time.Duration
+	// Retention returns how long an id stays after its last change, unless it has an open transaction.
+	Retention func() time.Duration
 	// Elected is when the node became the leader. The timeouts of transactions that began earlier count from then.
 	Elected time.Time
 	// BootstrapID returns a number that changes only when a new cluster is formed from the log, as in a restore.
@@ -191,7 +191,7 @@ func (m *Machine) ExpireIDs(now time.Time) (c statelog.Change) {
 		for at := m.idle[owner].Front(); at != nil && len(c.Control) < maxRecordsPerChange; at = at.Next() {
 			e := at.Value.(*idState)
 			e.changedAt = min(e.changedAt, latest) // it was unknown, or came from clocks that were ahead
-			if earliest-e.changedAt > m.config.Retention.Milliseconds() {
+			if earliest-e.changedAt > m.config.Retention().Milliseconds() {
 				m.expire(&c, e.id)
 			}
 		}

@@ -44,7 +44,7 @@ func newStory(t *testing.T) *story {
 func (s *story) load(elected time.Time) {
 	quota := func() *limit.Quota { return limit.NewQuota(memory, new(limit.Counter)) }
 	s.Machine = New(groups.New(groups.Config{Members: quota(), Offsets: quota()}), Config{
-		Memory: quota(), Retention: retention, Elected: elected, BootstrapID: func() uint64 { return s.bootstrap }, MayBegin: func(int64) bool { return true },
+		Memory: quota(), Retention: func() time.Duration { return retention }, Elected: elected, BootstrapID: func() uint64 { return s.bootstrap }, MayBegin: func(int64) bool { return true },
 	})
 	for i := range s.log {
 		require.NoError(s.t, s.Apply(&s.log[i]))

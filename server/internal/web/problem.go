@@ -95,6 +95,7 @@ var problemTypes = []problemType{
 		errcode.InvalidRecord, errcode.NoKey, errcode.InvalidTimestamp, errcode.InvalidTopic,
 		errcode.InvalidPartitions, errcode.InvalidSetting, errcode.InvalidGroup,
 		errcode.InvalidAcknowledgement, errcode.Importing, errcode.InvalidUser, errcode.ChangeRefused,
+		errcode.PolicyRefusal,
 		errcode.Contradiction, errcode.NoSchema, invalidFilter, filterLimit,
 		errcode.SubjectNotDeleted, errcode.VersionNotDeleted, errcode.IncompatibleSchema, errcode.InvalidSchema,
 		errcode.InvalidSubject, errcode.InvalidLevel, errcode.InvalidMode, errcode.SchemaTooLarge,

@@ -13,7 +13,6 @@ import (
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/client/zue-client/internal/cli"
 	"github.com/zue-log/zue/internal/program"
-	"github.com/zue-log/zue/internal/progress"
 	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
@@ -34,7 +33,8 @@ If a topic does not override a setting, the server's default applies.`,
   zue-client topic list`,
 	})
 	cmd.AddCommand(a.createTopicCommand(), a.listTopicsCommand(), a.describeTopicCommand(), a.alterTopicCommand(),
-		a.trimTopicCommand(), a.acceptLossCommand(), a.copyTopicCommand(), a.deleteTopicCommand())
+		a.trimTopicCommand(), a.acceptLossCommand(), a.copyTopicCommand(), deletions{a}.deleteCommand(),
+		deletions{a}.undeleteCommand())
 	return cmd
 }
 
@@ -45,6 +45,7 @@ const settingsHelp = `  retention.ms           remove records that are older tha
   min.compaction.lag.ms  with compact: do not compact records that are younger than this
   max.compaction.lag.ms  with compact: erase overwritten records from the disks within this time
   segment.ms             erase removed records from the disks within this time
+  deletion.protection    true refuses to delete or trim the topic
   max.message.bytes      maximum size of a record batch
   storage                direct lets Kafka's producers write to the servers' --bucket, through any node
   remote.storage.enable  true turns on tiered storage, which moves older records to the servers' --bucket
@@ -121,40 +122,8 @@ func checkPartitions(n int) error {
 	return nil
 }
 
-func (a *app) deleteTopicCommand() *cobra.Command {
-	var yes bool
-	cmd := a.namesCommand(&cobra.Command{
-		Use:               "delete {<name> | --stdin}",
-		Aliases:           []string{"rm"},
-		ValidArgsFunction: cli.Positions(a.TopicNames()),
-		Short:             "Delete topics with all their records",
-		Long: `delete deletes the topic <name> with all its records. It asks for confirmation unless you add --yes.
-With --stdin, which requires --yes, it deletes one topic for each line of standard input.`,
-		Example: `  zue-client topic delete orders
-  zue-client topic list --names | grep '^device-' | zue-client topic delete --stdin --yes`,
-	}, func(ctx context.Context, s cli.Server, t topicNames) error {
-		for name := range t.settings {
-			return program.Usagef("%s: delete takes no settings", name)
-		}
-		if !yes && (t.name == nil || !progress.IsTerminal(a.Stdin)) {
-			return program.Usagef("missing: --yes, because delete can ask only if standard input is a terminal")
-		}
-		if t.name != nil {
-			if err := a.Confirm(ctx, s, yes, fmt.Sprintf("delete topic %s with all its records", *t.name)); err != nil {
-				return err
-			}
-		}
-		remove := func(ctx context.Context, c *client.Client, names []string) error {
-			return c.DeleteTopics(ctx, names...)
-		}
-		return a.changeTopics(ctx, s, t, "deleting", "deleted", remove)
-	})
-	cli.AddYes(cmd, &yes)
-	return cmd
-}
-
 func (a *app) listTopicsCommand() *cobra.Command {
-	var all, names bool
+	var all, names, deleted bool
 	cmd := &cobra.Command{
 		Use:     "list",
 		Aliases: []string{"ls"},
@@ -167,11 +136,15 @@ records than offsets if compaction has removed some, or if transactions were abo
 		PreRunE: func(cmd *cobra.Command, _ []string) error { return cli.Exclusive(cmd, "names", "json") },
 		RunE: a.OnServer(func(cmd *cobra.Command, s cli.Server, _ []string) error {
 			return a.WithClient(cmd.Context(), s, s.Reading(), func(ctx context.Context, c *client.Client) error {
+				if deleted {
+					return deletions{a}.list(ctx, c, names)
+				}
 				return a.listTopics(ctx, c, all, names)
 			})
 		}),
 	}
 	cmd.Flags().BoolVarP(&all, "all", "a", false, "also list reserved (internal) topics, such as "+wire.OffsetsTopic)
+	cmd.Flags().BoolVar(&deleted, "deleted", false, "list the deleted topics that can still be undeleted instead")
 	cmd.Flags().BoolVarP(&names, "names", "q", false, "print only the names")
 	return cmd
 }
