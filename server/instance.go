@@ -350,6 +350,7 @@ func (in *instance) serve() {
 		Settings:      settings.New(o.flags(), in.node.Catalog()),
 	}
 	brokerOptions.Limits.Slow = m.metrics.Requests
+	m.metrics.Requests.SetThreshold(o.Server.SlowRequestThreshold) // runHousekeeping applies a stored value
 	if o.test.tune != nil {
 		o.test.tune(&brokerOptions)
 	}
@@ -536,7 +537,12 @@ func (in *instance) runHousekeeping() {
 	space := outage.Episode{Began: "the disk is almost full", Ended: "the disk has free space again"}
 	rollback := outage.Episode{Began: "the server refuses its clients", Ended: "the server serves its clients again"}
 	warned := false
+	slowFrom := m.opts.Server.SlowRequestThreshold
 	for {
+		if d := in.broker.Settings.Duration(settings.SlowRequestThreshold); d != slowFrom {
+			slowFrom = d
+			limits.Slow.SetThreshold(d)
+		}
 		space.Log(m.logger, in.spaceProblem())
 		rollback.Log(m.logger, textOf(in.users.CheckNotRolledBack()))
 		_, _ = in.users.Table(limits.Stopping, 5*reloadInterval) // reloads the users; requests report any error
@@ -586,6 +592,7 @@ func (in *instance) stop(ctx context.Context) error {
 	}
 	in.broker.Limits.Abort() // ends the waits of the server's own work
 	in.background.Wait()
+	in.saveBackupProtection()
 	if in.web != nil {
 		in.web.Close()
 	}

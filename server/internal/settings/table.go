@@ -6,6 +6,7 @@ import (
 	"github.com/zue-log/zue/replication"
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/server/internal/slow"
 )
 
 // Defaults that package server also publishes.
@@ -14,7 +15,7 @@ const (
 	DefaultMaxDowntime              = 24 * time.Hour
 	DefaultTransactionalIDRetention = 7 * 24 * time.Hour
 	DefaultMaxTransactionTimeout    = time.Hour
-	DefaultSlowRequestThreshold     = 250 * time.Millisecond
+	DefaultSlowRequestThreshold     = slow.DefaultThreshold
 )
 
 const millisecond = int64(time.Millisecond)

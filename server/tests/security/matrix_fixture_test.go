@@ -135,7 +135,7 @@ var matrixNouns = map[string]string{
 	"$cluster": "the cluster", "$transaction": "the transactional id", "$newTransaction": "the transactional id",
 
 	"$topic": "the topic", "$new": "the new topic", "$any": "any topic", "$default": "the topic `default`",
-	"$dead": "the dead-letter topic", "$results": "the topics of the appends",
+	"$deleted": "the former name", "$dead": "the dead-letter topic", "$results": "the topics of the appends",
 
 	"$group": "the group", "$queue": "the group", "$consumers": "the group", "$classic": "the group",
 	"$workers": "the group", "$source": "the other group",
@@ -151,6 +151,9 @@ func (f *matrixFixture) create(variable string) {
 	case "topic", "dead", "results": // a topic with one record
 		f.call("topic.create", `{"name":"`+it+`"}`)
 		f.must((*matrixClient).sendToRoute, "POST /v1/topics/"+it+"/records", `{"records":[{"value":"v"}]}`)
+	case "deleted":
+		f.call("topic.create", `{"name":"$deleted"}`)
+		f.call("topic.delete", `{"topic":"$deleted"}`)
 	case "group", "source": // an empty group with an offset in $topic
 		f.call("group.reset", `{"group":"`+it+`","topic":"$topic","to":"earliest","create":true}`)
 	case "queue": // an empty share group that reads $topic

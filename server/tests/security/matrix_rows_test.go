@@ -223,6 +223,7 @@ var operationRows = []matrixRow{
 		`{"changes":[{"op":"create","name":"$new","partitions":1,"import":true,"source":"a"}]}`).when("in an import"),
 	row("topic.create", "create $new", `{"name":"$new","partitions":1}`).or("create $cluster"),
 	row("topic.delete", "delete $topic", `{"topic":"$topic"}`),
+	row("topic.deleted", "describe $deleted", `{"limit":10000}`).lists("$deleted"),
 	row("topic.describe", "describe $topic", `{"topic":"$topic"}`),
 	row("topic.describe", "describe $topic, describe-configs $topic", `{"topic":"$topic"}`).
 		lists("retention.ms").when("to see the settings"),
@@ -233,7 +234,13 @@ var operationRows = []matrixRow{
 	row("topic.lookup", "describe $topic", `{}`).lists("$topic"),
 	row("topic.lookup", "describe $topic, describe-configs $topic", `{"names":["$topic"],"usage":true}`).
 		lists("retention.ms").when("to see the settings"),
+	row("topic.purge", "delete $deleted", `{"topic":"$deleted"}`),
 	row("topic.trim", "delete $topic", `{"topic":"$topic","partition":0,"before":1}`),
+	row("topic.undelete", "read $deleted, delete $deleted, create $new", `{"topic":"$deleted","as":"$new"}`).
+		or("read $deleted, delete $deleted, create $cluster"),
+
+	row("config.list", "describe-configs $cluster", `{}`),
+	row("config.change", needsAdmin, `{"settings":{"max-downtime":"2d"}}`),
 
 	row("transaction.abort", "write transaction:$transaction", `{"id":"$transaction"}`),
 	row("transaction.list", "describe transaction:$transaction", `{}`).lists("$transaction"),
