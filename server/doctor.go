@@ -4,12 +4,14 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"io/fs"
 	"log/slog"
 	"net"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"time"
 
 	"github.com/zue-log/zue/replication/catalog"
@@ -83,13 +85,16 @@ func Diagnose(ctx context.Context, o DoctorOptions) (*Diagnosis, error) {
 		return e.running(err), nil
 	case err == nil:
 		defer lock.Close() // it has no data
+	case errors.Is(err, syscall.ENOTDIR):
+		return nil, fmt.Errorf("%s is not a directory: name the data directory, or use --config", options.Dir)
 	case !errors.Is(err, fs.ErrNotExist):
 		return nil, err
 	}
 	e.refusal = m.check()
 	e.contents, _ = inspectDir(options.Dir) // check or openLog reports the error
 	// Look at the log even if the flags are wrong, because its damage would be the greater problem.
-	if (e.contents.hasEntries || e.contents.stateDamaged) && (e.refusal == nil || errors.As(e.refusal, new(optionsError))) {
+	hasLog := e.contents.hasEntries || e.contents.stateDamaged
+	if hasLog && (e.refusal == nil || errors.As(e.refusal, new(optionsError))) {
 		e.openErr = e.open(ctx)
 		if !o.Quick && e.openErr == nil {
 			e.openErr = e.readAll(ctx)
@@ -161,8 +166,10 @@ func (e *examination) compareBucket(ctx context.Context, log *storage.Log, topic
 		Bucket: backup.Bucket, FormerBuckets: backup.FormerBuckets, Node: node,
 		SyncLog: log.Sync, Random: newRand().Uint64, Suspend: func(uint64) {},
 	})
-	// The bucket of a cluster is ahead of each node that has been down, so only a recorded conflict counts.
-	if !e.contents.identity.Alone || !topics.BucketState().Used() || !topics.FullyLoaded() {
+	// The bucket is rightly ahead of a node that has been down while others led, and of metadata that has not been
+	// applied up to the end of the log. Only a recorded conflict counts then.
+	isCurrent := e.contents.identity.Alone && topics.FullyLoaded() && topics.AppliedIndex() == log.LastPosition().Index
+	if !isCurrent || !topics.BucketState().Used() {
 		return guard.Conflict()
 	}
 	if err := log.Commit(log.LastPosition().Index); err != nil { // as the only voter does; it writes nothing

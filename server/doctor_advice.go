@@ -87,7 +87,8 @@ func (e *examination) advise() (*Diagnosis, error) {
 			"Check the directory and the node's number. Without flags, doctor describes the directory's own node."), nil
 	case errors.Is(err, ErrDataDir):
 		return diagnosis("library's log", "zue-server --data-dir "+dir, err), nil
-	case errors.Is(err, core.ErrStateLost), errors.Is(err, core.ErrStateOutdated), err != nil && e.contents.stateDamaged:
+	case errors.Is(err, core.ErrStateLost), errors.Is(err, core.ErrStateOutdated),
+		err != nil && e.contents.stateDamaged:
 		return e.lostState(err), nil
 	case e.damage != nil && e.contents.isOnlyCopy():
 		d := diagnosis("damaged log", "zue-server salvage "+dir, e.damage, "No other node has a copy of this log.")
@@ -256,7 +257,7 @@ func (e *examination) wrongOptions(err error) (*Diagnosis, error) {
 		return diagnosis("unusable bucket", "zue-server check-bucket "+paste.Quote(e.bucket()), err), nil
 	case e.contents.hasEntries:
 		return diagnosis(wrongBucket, e.start(e.newPrefix()...), err,
-			"After a restore, a salvage or a recovery, the log belongs to a new cluster, which needs its own prefix."), nil
+			"After restore, salvage or recover, the log belongs to a new cluster, which needs its own prefix."), nil
 	}
 	return e.thenAgain(diagnosis("empty, with a backup", e.restore(),
 		"The directory has no log, but the bucket has a cluster's backup. Check first that the volume is mounted.").
@@ -364,7 +365,8 @@ func (e *examination) doctor(flags ...string) string {
 
 // restore returns the command that restores a backup into the directory, which must have no log.
 func (e *examination) restore() string {
-	return "zue-server restore " + cmp.Or(paste.Quote(cmp.Or(e.bucket(), e.lastBucket())), "<backup>") + " " + e.dir()
+	source := cmp.Or(paste.Quote(cmp.Or(e.bucket(), e.lastBucket())), "<backup_location>")
+	return "zue-server restore " + source + " " + e.dir()
 }
 
 // setAside returns the command that moves the directory's files to a subdirectory. It also works on a mount point.
