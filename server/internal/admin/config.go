@@ -31,6 +31,18 @@ type clusterConfig struct {
 func (cc clusterConfig) register() {
 	broker.Handle(cc.broker, api.ListConfig, cc.list)
 	broker.Handle(cc.broker, api.ChangeConfig, cc.change)
+	broker.Handle(cc.broker, getFlag, cc.flag)
+}
+
+// getFlag is the internal operation with which the leader asks a node for its own value of a setting.
+var getFlag = api.Op[string, int64]{Name: "config.flag", AboutNode: true}
+
+func (cc clusterConfig) flag(c *broker.Caller, name string) (int64, error) {
+	s, _, err := parseSetting(name, nil)
+	if err = cmp.Or(c.CheckAdministrator(), err); err != nil {
+		return 0, err
+	}
+	return cc.broker.Settings.Flag(s), nil
 }
 
 // list needs the permission with which Kafka's clients read the settings of brokers.
@@ -154,7 +166,7 @@ func (cc clusterConfig) preview(s *settings.Setting, value *int64) (changed api.
 		lowest, silent := cc.lowestFlag(s)
 		value = &lowest
 		if silent != 0 && s.Deletes != settings.Nothing {
-			changed.Deletes = fmt.Sprintf("whatever the flag of node %d says, which does not respond", silent)
+			changed.Deletes = fmt.Sprintf("an unknown amount, because node %d does not respond with its flag", silent)
 		}
 	}
 	changed.To = s.Format(*value)
@@ -182,14 +194,12 @@ func (cc clusterConfig) lowestFlag(s *settings.Setting) (lowest int64, silent co
 	defer system.Meter.Close()
 	for _, voter := range system.Nodes().Voters {
 		node := core.NodeID(voter)
-		var theirs api.Config
-		if node != b.Self && b.Ask(ctx, node, api.ListConfig.Name, api.None{}, &theirs) != nil {
+		flag := lowest
+		if node != b.Self && b.Ask(ctx, node, getFlag.Name, s.Name, &flag) != nil {
 			silent = node
 		}
-		for _, listed := range theirs.Settings {
-			if flag, err := s.Parse(listed.Fallback); listed.Name == s.Name && err == nil && s.IsLower(flag, lowest) {
-				lowest = flag
-			}
+		if s.IsLower(flag, lowest) {
+			lowest = flag
 		}
 	}
 	return lowest, silent

@@ -74,7 +74,7 @@ func TestRequestsReferencePage(t *testing.T) {
 
 const settingsHead = `# Topic settings
 
-Names and values are Kafka's, except for the setting "storage", which only Zue has.
+Names and values are Kafka's, except for "deletion.protection" and "storage", which only Zue has.
 [What the settings of topics do](topics.md) explains them, and names the flags that change defaults.
 `
 
@@ -88,7 +88,7 @@ func TestSettingsReferencePage(t *testing.T) {
 		if s == catalog.MinInSyncReplicas {
 			value = "the quorum"
 		}
-		if s.InPolicy() || s == catalog.MinInSyncReplicas {
+		if s.InPolicy() || s == catalog.MinInSyncReplicas || s == catalog.DeletionProtection {
 			meaning := reference.Text(s.Doc())
 			effective = append(effective, reference.Row(name, value, catalog.UnitOf(s.String()), values, meaning))
 		} else {

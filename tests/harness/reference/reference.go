@@ -3,7 +3,7 @@
 // that has its data. "go generate" runs these tests with -update.
 package reference
 
-//go:generate go test -C ../../.. ./client/zue-client ./server/zue-server ./tools/deploy ./server/internal/broker ./server/internal/errcode ./server/internal/groups ./server/internal/kafka ./server/internal/web ./server/tests/http ./server/tests/security ./tests/compatibility/interfaces -run (ReferencePage|Interface)$DOLLAR -update
+//go:generate go test -C ../../.. ./client/zue-client ./server/zue-server ./tools/deploy ./server/internal/broker ./server/internal/errcode ./server/internal/groups ./server/internal/kafka ./server/internal/settings ./server/internal/web ./server/tests/http ./server/tests/security ./tests/compatibility/interfaces -run (ReferencePage|Interface)$DOLLAR -update
 
 import (
 	"flag"
