@@ -279,9 +279,10 @@ func TestManagerOfUsersKeepsItsPermission(t *testing.T) {
 	f.refuses("ann", "users: [{name: shop, roles: [zue-admin]}]", "needs the role zue-admin")
 }
 
-func TestDeletionNeedsConsent(t *testing.T) {
-	f := start(t, zuetest.Topic("a", 1))
-	topic, err := f.dial("root").Topic(t.Context(), "a")
+// fill appends three records to a topic, of which two have timestamps that are more than a day old.
+func (f fixture) fill(name string) {
+	t := f.t
+	topic, err := f.dial("root").Topic(t.Context(), name)
 	require.NoError(t, err)
 	for _, age := range []time.Duration{72 * time.Hour, 48 * time.Hour, time.Hour} {
 		record := client.Record{Key: []byte("k"), Timestamp: time.Now().Add(-age).UnixMilli()}
@@ -290,6 +291,11 @@ func TestDeletionNeedsConsent(t *testing.T) {
 		_, err = topic.Partitions()[0].AppendBatch(t.Context(), batch)
 		require.NoError(t, err)
 	}
+}
+
+func TestDeletionNeedsConsent(t *testing.T) {
+	f := start(t, zuetest.Topic("a", 1))
+	f.fill("a")
 	withSettings := func(s string) string { return "scope: [a]\ntopics: [{name: a, settings: {" + s + "}}]" }
 	for text, loss := range map[string]string{
 		"scope: [a]\ntopics:":                   "\n  deletes 3 records (",

@@ -26,7 +26,7 @@ func Commands(a *cli.App) []*cobra.Command {
 cluster's settings in YAML files. set, unset and list manage those settings, which override the flags of all nodes.`,
 		Example: `  zue-client config export > cluster.yaml
   zue-client config apply cluster.yaml
-  zue-client config set retention-age=7d --allow-deletion`,
+  zue-client config set retention-age=7d`,
 	})
 	cmd.AddCommand(exportCommand(a), applyCommand(a), schemaCommand(a), setCommand(a), unsetCommand(a), listCommand(a))
 	return []*cobra.Command{cmd}

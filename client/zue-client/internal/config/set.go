@@ -21,7 +21,7 @@ func setCommand(a *cli.App) *cobra.Command {
 		Long: `set stores settings in the log, where they apply to all nodes at once, and override the flags of the same
 names. "config list" shows the settings. Only administrators may change them.`,
 		Example: `  zue-client config set auto-create-topics=false
-  zue-client config set retention-age=7d --allow-deletion`,
+  zue-client config set retention-age=7d default-partitions=4`,
 	})
 }
 
@@ -100,13 +100,13 @@ func listCommand(a *cli.App) *cobra.Command {
 		t.Add("setting\tvalue\tsource")
 		for _, s := range config.Settings {
 			source := string(s.Source)
-			if s.Source == api.FromStore {
+			if s.Suspended != "" {
+				source = "flag or default"
+				a.Warn(`%s=%s is suspended since a restore: confirm it with "config set"`, s.Name, s.Suspended)
+			} else if s.Source == api.FromStore {
 				source += ", overrides " + cmp.Or(s.Fallback, "-")
 			}
 			t.Add("%s\t%s\t%s", cli.Printable(s.Name), cli.Printable(cmp.Or(s.Value, "-")), cli.Printable(source))
-			if s.Suspended != "" {
-				a.Warn(`%s=%s is suspended since a restore: confirm it with "config set"`, s.Name, s.Suspended)
-			}
 		}
 		return a.PrintList(t.String(), cli.Items(config.Settings))
 	}

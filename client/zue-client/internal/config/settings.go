@@ -139,7 +139,7 @@ func planSettings(p *plan) error {
 	}
 	for _, s := range list.Settings {
 		v, listed := p.want.Settings[s.Name]
-		stored := s.Source == api.FromStore
+		stored := s.Source == api.FromStore && s.Suspended == "" // an export omits a suspended value
 		switch {
 		case listed && stored && !v.isNull && v.text == s.Value, listed && v.isNull && !stored && s.Suspended == "":
 			delete(changes, s.Name) // so that a user who may not change settings can check for drift
