@@ -184,6 +184,15 @@ func (r *repairs) add(e *storage.CorruptionError, tick uint64) {
 	}
 }
 
+// prefer moves a waiting corruption to the front of the queue. That is for damage at which the replay of the catalog is
+// stuck, because other repairs may need the limits for cleaning from later entries, and would each wait for a timeout.
+func (r *repairs) prefer(e *storage.CorruptionError) {
+	same := func(d *storage.CorruptionError) bool { return d.Path == e.Path && d.Index == e.Index }
+	if at := slices.IndexFunc(r.waiting, same); at > 0 {
+		r.waiting = slices.Insert(slices.Delete(r.waiting, at, at+1), 0, e)
+	}
+}
+
 // Damaged reports damage in the node's log. The core repairs it with copies from another member. If that fails, it
 // ignores this damage for ten election timeouts, and tries again when it is reported after that.
 func (c *Core) Damaged(e *storage.CorruptionError) {

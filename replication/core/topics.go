@@ -111,6 +111,7 @@ func (c *Core) loadCatalog(maxReads int) error {
 		case damage != nil:
 			if c.catalog.NextIndex() <= c.committedIndex() { // otherwise it cannot be repaired yet
 				c.Damaged(damage)
+				c.repairs.prefer(damage)
 			}
 			return nil // the next tick tries again
 		case err != nil:
