@@ -43,6 +43,7 @@ func pages(topic, group string) []consolePage {
 		{"transactions", "transactions", []string{list, ".facts"}},
 		{"nodes", "nodes", []string{"#nodes"}},
 		{"clients", "clients", []string{list}},
+		{"slow", "slow", []string{list}},
 		{"standbys", "standbys", []string{".empty"}},
 		{"backups", "backups", []string{".empty"}},
 		{"users", "users", []string{list}},

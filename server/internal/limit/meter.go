@@ -227,8 +227,8 @@ func (m *Meter) enter(slots *Semaphore) (leave func(), err error) {
 	return m.limits.Enter(ctx, slots, m.Account.owner)
 }
 
-// StartRequest starts the timer of a request, and is otherwise like [Meter.TakeTimeSlice]. Both share one reading of the
-// clock.
+// StartRequest starts the timer of a request, and is otherwise like [Meter.TakeTimeSlice]. Both share one reading of
+// the clock.
 func (m *Meter) StartRequest() {
 	m.Timer.Start()
 	if now := time.Duration(m.Timer.LastReading()); now == 0 || now >= m.timeSliceEnd {

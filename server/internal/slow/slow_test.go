@@ -150,7 +150,8 @@ func TestHistogramBounds(t *testing.T) {
 	h.add(firstBound+1, 4)
 	h.add(time.Hour, 8)
 	got := l.Latencies()[0]
-	require.Equal(t, []uint64{3, 7, 7, 15}, []uint64{got.AtMost[50e-6], got.AtMost[100e-6], got.AtMost[13.1072], got.Count})
+	require.Equal(t, []uint64{3, 7, 7, 15},
+		[]uint64{got.AtMost[50e-6], got.AtMost[100e-6], got.AtMost[13.1072], got.Count})
 	require.InDelta(t, 8*3600, got.SumSeconds, 0.001)
 }
 

@@ -150,8 +150,8 @@ func (t *Timer) Begin(p Phase) Wait {
 // End returns to the phase from before the wait.
 func (w Wait) End() { w.timer.Begin(w.before) }
 
-// BeginSoonAfter is like Begin, for a request that has done little since the last reading of the clock. It saves another
-// reading, and counts that little for p.
+// BeginSoonAfter is like Begin, for a request that has done little since the last reading of the clock. It saves
+// another reading, and counts that little for p.
 func (t *Timer) BeginSoonAfter(p Phase) {
 	if t.phase == Unknown {
 		t.phase = p

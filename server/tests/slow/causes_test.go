@@ -49,7 +49,8 @@ func (o *obstacle) pass() {
 }
 
 // during runs a request against the closed obstacle. Once the obstacle is reached and ready has returned, it stays
-// closed for three times as long as that took, and for at least minHold. So it is the main cause even on a busy machine.
+// closed for three times as long as that took, and for at least minHold. So it is the main cause even on a busy
+// machine.
 func (o *obstacle) during(minHold time.Duration, ready, request func()) {
 	h := &hold{reached: make(chan struct{}), released: make(chan struct{})}
 	o.current.Store(h)
@@ -302,7 +303,8 @@ func TestQuota(t *testing.T) {
 			send()
 			all := c.Led.Instance().Broker.Limits.Slow.Latest(1).Requests
 			return servertest.ErrorUnless(slices.ContainsFunc(all, func(r api.SlowRequest) bool {
-				return r.Protocol+" "+r.Request == request && r.Cause == "quota" && r.User == "writer" && r.Topic == "mine"
+				return r.Protocol+" "+r.Request == request && r.Cause == "quota" &&
+					r.User == "writer" && r.Topic == "mine"
 			}))
 		})
 	}
@@ -330,7 +332,8 @@ func TestListOfAllNodes(t *testing.T) {
 
 	web.Want(http.StatusUnauthorized, "GET "+route, "")
 	require.NotContains(t, web.As("writer").Want(http.StatusForbidden, "GET "+route, ""), "reader")
-	_, err := client.Call(t.Context(), servertest.Connect(t, c.Led.Address, c.As("writer")), api.ListSlowRequests, api.None{})
+	writer := servertest.Connect(t, c.Led.Address, c.As("writer"))
+	_, err := client.Call(t.Context(), writer, api.ListSlowRequests, api.None{})
 	require.ErrorContains(t, err, "not allowed to monitor")
 
 	followers[1].Shutdown()

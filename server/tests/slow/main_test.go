@@ -1,4 +1,5 @@
-// These tests cover the log of slow requests and the histograms of latency. They run whole servers in their own process.
+// These tests cover the log of slow requests and the histograms of latency. They run whole servers in their own
+// process.
 package slow_test
 
 import (

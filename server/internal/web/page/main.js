@@ -3,6 +3,7 @@
 import { auditView } from "./audit.js";
 import { backupsView } from "./backups.js";
 import { clientsView } from "./clients.js";
+import { configView } from "./config.js";
 import { $, el, emptyState, heading, link } from "./dom.js";
 import { groupView } from "./group.js";
 import { groupsView } from "./groups.js";
@@ -13,6 +14,7 @@ import { nodesView, standbysView } from "./nodes.js";
 import { overviewView } from "./overview.js";
 import { quotasView } from "./quotas.js";
 import { rolesView, roleView } from "./roles.js";
+import { slowView } from "./slow.js";
 import { subjectView } from "./subject.js";
 import { schemaView, subjectsView } from "./subjects.js";
 import { topicView } from "./topic.js";
@@ -31,8 +33,10 @@ const sections = new Map([
   ["transactions", [transactionsView]],
   ["nodes", [nodesView]],
   ["clients", [clientsView]],
+  ["slow", [slowView]],
   ["standbys", [standbysView]],
   ["backups", [backupsView]],
+  ["config", [configView]],
   ["users", [usersView, userView]],
   ["roles", [rolesView, roleView]],
   ["quotas", [quotasView]],
