@@ -21,7 +21,7 @@ type SlowRequests struct {
 type SlowNode struct {
 	Node            uint16  `json:"node"`
 	Error           string  `json:"error,omitempty" doc:"Why the requests of this node are missing. The numbers are then unknown."`
-	ThresholdMillis float64 `json:"threshold_ms" doc:"A request is slow from this time on. 0 means that the log is off."`
+	ThresholdMillis float64 `json:"threshold_ms" doc:"A request is slow from this time on."`
 	Total           uint64  `json:"total" doc:"The number of slow requests since the node started."`
 	LeftOut         uint64  `json:"left_out" doc:"How many of them the node has only counted, because they came too fast."`
 }

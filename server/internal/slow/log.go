@@ -68,10 +68,10 @@ func NewLog() *Log {
 	return l
 }
 
-// SetThreshold sets the latency from which a request is slow. With 0, no request is.
+// SetThreshold sets the latency from which a request is slow.
 func (l *Log) SetThreshold(d time.Duration) { l.threshold.Store(int64(d)) }
 
-// Threshold returns the latency from which a request is slow, or 0.
+// Threshold returns the latency from which a request is slow.
 func (l *Log) Threshold() time.Duration { return time.Duration(l.threshold.Load()) }
 
 // now reads only the monotonic clock, which takes half as long as time.Now.

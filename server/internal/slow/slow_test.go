@@ -84,8 +84,6 @@ func TestThreshold(t *testing.T) {
 			f.timer.Allow(time.Second)
 			time.Sleep(time.Second)
 		}))
-		f.SetThreshold(0)
-		require.Empty(t, f.request(func() { time.Sleep(time.Hour) }))
 		f.SetThreshold(ms)
 		require.Equal(t, "unknown", f.request(func() { time.Sleep(ms) })[0].Cause)
 	})

@@ -230,7 +230,7 @@ func (t *Timer) FinishAt(at Instant) {
 		t.switchAt(time.Duration(at), Unknown)
 		took := t.phaseBegan - t.began - t.spent[Idle]
 		t.histogram.add(took, uint64(t.others)+1)
-		if threshold := t.log.Threshold(); threshold > 0 && took-t.allowance >= threshold {
+		if took-t.allowance >= t.log.Threshold() {
 			t.log.add(t, took)
 		}
 	}

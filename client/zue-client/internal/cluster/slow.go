@@ -63,8 +63,6 @@ func printSlowRequests(a *cli.App, list api.SlowRequests, limit int) error {
 		switch {
 		case n.Error != "":
 			missing = append(missing, fmt.Errorf("the slow requests of node %d are missing: %s", n.Node, n.Error))
-		case n.ThresholdMillis == 0:
-			a.Warn("node %d records no slow requests, because slow-request-threshold is 0", n.Node)
 		case n.LeftOut > 0:
 			a.Warn("node %d has left out %d of its %s, because they came too fast", n.Node, n.LeftOut,
 				units.Count(n.Total, "slow request"))

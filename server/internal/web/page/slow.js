@@ -42,10 +42,9 @@ const columns = [
   { title: "Client", field: "address", cell: clientOf },
 ];
 
-function noteOn({ node, error, threshold_ms, total, left_out }) {
+function noteOn({ node, error, total, left_out }) {
   const note = (text) => el("p", { class: "note" }, text);
   if (error) return note(`The slow requests of node ${node} are missing: ${error}.`);
-  if (threshold_ms === 0) return note(`Node ${node} records no slow requests, because slow-request-threshold is 0.`);
   return left_out > 0 && note(`Node ${node} has left out ${exact(left_out)} of its ${count(total, "slow request")}, because they came too fast.`);
 }
 
@@ -56,7 +55,7 @@ export function slowView(view) {
   const notes = el("div");
   const show = ({ nodes, requests }) => {
     const threshold = Math.max(...nodes.map((n) => n.threshold_ms));
-    list.empty = threshold > 0 && emptyState("Nothing has been slow", `A request appears here if it takes ${period(threshold)} or more.`);
+    list.empty = emptyState("Nothing has been slow", `A request appears here if it takes ${period(threshold)} or more.`);
     patch(notes, nodes.map(noteOn));
     list.showAll(requests.map((r) => ({ ...r, ended: Date.parse(r.time) })));
   };
