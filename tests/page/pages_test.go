@@ -46,6 +46,7 @@ func pages(topic, group string) []consolePage {
 		{"slow", "slow", []string{list}},
 		{"standbys", "standbys", []string{".empty"}},
 		{"backups", "backups", []string{".empty"}},
+		{"config", "config", []string{list}},
 		{"users", "users", []string{list}},
 		{"user", "users/root", []string{"main section"}},
 		{"roles", "roles", []string{list}},

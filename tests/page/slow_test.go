@@ -18,6 +18,7 @@ import (
 func TestSlowRequests(t *testing.T) {
 	t.Parallel()
 	address := zuetest.Start(t).Addrs()[0]
+	b := newBrowser(t, address, "")
 	const traceparent, body = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01", `{"records":[{"value":"v"}]}`
 	c, err := net.Dial("tcp", address)
 	require.NoError(t, err)
@@ -28,9 +29,7 @@ func TestSlowRequests(t *testing.T) {
 	require.NoError(t, err)
 	_, err = c.Read(make([]byte, 100))
 	require.NoError(t, err)
-	began := time.Now()
-	b := newBrowser(t, address, "") // the server waits for the body in the meantime
-	<-time.After(time.Second - time.Since(began))
+	<-time.After(time.Second) // the server is waiting for the body
 	_, err = io.WriteString(c, body)
 	require.NoError(t, err)
 

@@ -100,7 +100,8 @@ function openGrow(view, topic) {
 }
 
 function openDelete(name) {
-  const consequence = ["This deletes ", el("b", {}, name), " with all its records. It cannot be undone."];
+  const consequence = ["This deletes ", el("b", {}, name), " with all its records. For up to an hour, you can undelete it on the ",
+    "page Topics. That time is shorter, or zero, if a disk is almost full or the topic has a short deadline for erasure."];
   openConfirmation({ title: "Delete a topic", consequence, action: "Delete", name }, async () => {
     await change("DELETE", path("topics", name));
     go(address(["topics"]));

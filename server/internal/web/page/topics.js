@@ -1,6 +1,7 @@
 // The list of topics.
 
 import { change, Problem } from "./api.js";
+import { deletedTopics } from "./deleted-topics.js";
 import { badge, button, el, emptyState, heading, link, quiet } from "./dom.js";
 import { openForm, optionalNumber, parsePairs, showPreview, understand } from "./form.js";
 import { bytes, number, period } from "./format.js";
@@ -57,6 +58,7 @@ export function topicsView(view) {
   return [
     heading("Topics", {}, createButton),
     view.poll(source, el("section", {}, list.element), guide.element),
+    deletedTopics(view),
   ];
 }
 
