@@ -49,6 +49,7 @@ var auditedOperations = []auditedChange{
 	{api.CreateToken.Name, fmt.Sprintf(`{"user":"u","hash":"%x"}`, auditedToken[:]), "token created succeeded"},
 	{api.RevokeToken.Name, fmt.Sprintf(`{"user":"u","id":%q}`, auditedToken.ID()), "token revoked succeeded"},
 	{"quota.set", `{"quotas":[{"prefix":"team.","name":"partitions","value":9}]}`, "quota set succeeded"},
+	{api.ChangeUsers.Name, `{"changes":[{"op":"role.assign","user":"u","role":"s"}]}`, "role assigned succeeded"},
 	{api.DeleteUser.Name, `{"user":"u"}`, "user deleted succeeded"},
 
 	{api.ResetGroup.Name, `{"group":"g","create":true,"topics":["mine","theirs"],"to":"end"}`, "offsets set succeeded"},

@@ -239,6 +239,10 @@ var operationRows = []matrixRow{
 	row("topic.undelete", "read $deleted, delete $deleted, create $new", `{"topic":"$deleted","as":"$new"}`).
 		or("read $deleted, delete $deleted, create $cluster"),
 
+	row("quota.own", anyUser, `{}`),
+	row("group.list-configured", "describe-configs group:$queue", `{}`).lists("$queue"),
+	row("cluster.slow-requests", "role zue-monitor", `{}`).or("describe $cluster"),
+
 	row("config.list", "describe-configs $cluster", `{}`),
 	row("config.change", needsAdmin, `{"settings":{"max-downtime":"2d"}}`),
 
@@ -246,6 +250,10 @@ var operationRows = []matrixRow{
 	row("transaction.list", "describe transaction:$transaction", `{}`).lists("$transaction"),
 
 	row("user.add", "alter $cluster", `{"user":"$new","credentials":$credentials}`),
+	row("user.change", "alter $cluster", `{"changes":[{"op":"user.delete","user":"$user"}]}`).
+		when("as for the operation that each change names"),
+	row("user.change", needsAdmin, `{"changes":[{"op":"user.delete","user":"$admin"}],"dry_run":true}`).
+		when("to delete an administrator, also in a dry run"),
 	row("user.delete", "alter $cluster", `{"user":"$user"}`),
 	row("user.delete", needsAdmin, `{"user":"$admin"}`).when("of an administrator"),
 	row("user.list", "describe $cluster", `{}`).lists("$user").when("to see other users"),

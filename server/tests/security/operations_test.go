@@ -41,7 +41,7 @@ var exampleMembers = map[string]any{
 // forAllUsers has the operations that need no permission. The lists among them leave out what the user may not see.
 var forAllUsers = []string{
 	"acl.check", "group.list", "node.status", "role.list", "topic.list", "topic.lookup", "transaction.list", "user.list",
-	"schema.settings", "subject.list", "topic.deleted",
+	"schema.settings", "subject.list", "topic.deleted", "quota.own", "group.list-configured",
 }
 
 // exampleOf returns a valid argument of an operation, and the same as an HTTP request.
@@ -52,6 +52,9 @@ func exampleOf(t *testing.T, op *broker.Operation) (argument json.RawMessage, ro
 		value := exampleMembers[name]
 		if op.Name == api.GetSchema.Name {
 			value = 1
+		}
+		if op.Name == api.ChangeUsers.Name {
+			value = []api.UserChange{{Op: api.DeleteUser.Name, User: "writer"}}
 		}
 		all[name] = value
 		switch {
