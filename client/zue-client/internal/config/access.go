@@ -20,8 +20,8 @@ import (
 // accessPlanner plans the changes of users, roles and ACLs.
 type accessPlanner struct {
 	plan *plan
-	// denyingRoles have a deny ACL before or after the apply.
-	denyingRoles map[string]bool
+	// roles exist before or after the apply.
+	roles map[string]bool
 }
 
 func planAccess(p *plan) error {
@@ -29,7 +29,7 @@ func planAccess(p *plan) error {
 	if err != nil {
 		return err
 	}
-	a := &accessPlanner{plan: p, denyingRoles: map[string]bool{}}
+	a := &accessPlanner{plan: p, roles: map[string]bool{}}
 	a.planRoles(roles)
 	wanted, names := map[string]user{}, []string{}
 	for _, u := range p.want.Users {
@@ -90,8 +90,7 @@ func (a *accessPlanner) planRoles(current []api.Role) {
 	}
 	slices.Sort(names)
 	for _, name := range slices.Compact(names) {
-		a.denyingRoles[name] = slices.ContainsFunc(wanted[name], func(x acl) bool { return x.Deny }) ||
-			slices.ContainsFunc(have[name], func(x api.ACL) bool { return x.Deny })
+		a.roles[name] = true
 		a.planACLs(rolesSection, api.RolePrincipal+name, wanted[name], have[name], addDenies)
 	}
 }
@@ -149,8 +148,7 @@ func (a *accessPlanner) planUser(want user, have api.User) {
 		denyPhase = assignRoles
 		a.addUser(want)
 	}
-	// An older server changes one role at a time, so the roles that deny something come first and go last.
-	for _, role := range slices.Backward(a.denyingFirst(have.Roles)) {
+	for _, role := range have.Roles {
 		if !slices.Contains(want.Roles, role) && a.plan.prunes(usersSection, role) {
 			a.add(unassignRoles, want.place, principal, fmt.Sprintf("take role %s from %s", role, want.Name),
 				api.UserChange{Op: api.UnassignRole.Name, User: want.Name, Role: role})
@@ -160,29 +158,16 @@ func (a *accessPlanner) planUser(want user, have api.User) {
 		}
 	}
 	a.planACLs(usersSection, principal, want.ACLs, have.ACLs, denyPhase)
-	for _, role := range a.denyingFirst(want.Roles) {
+	for _, role := range slices.Compact(slices.Sorted(slices.Values(want.Roles))) {
 		if slices.Contains(have.Roles, role) {
 			continue
 		}
-		if _, known := a.denyingRoles[role]; !known && !strings.HasPrefix(role, api.SSOPrefix) {
+		if !a.roles[role] && !strings.HasPrefix(role, api.SSOPrefix) {
 			a.plan.problems.add(want.errorf("role %s does not exist: list it under roles", role))
 		}
 		a.add(assignRoles, want.place, principal, fmt.Sprintf("assign role %s to %s", role, want.Name),
 			api.UserChange{Op: api.AssignRole.Name, User: want.Name, Role: role})
 	}
-}
-
-// denyingFirst returns roles without duplicates, beginning with those that have a deny ACL.
-func (a *accessPlanner) denyingFirst(roles []string) []string {
-	var denying, others []string
-	for _, role := range slices.Compact(slices.Sorted(slices.Values(roles))) {
-		if a.denyingRoles[role] {
-			denying = append(denying, role)
-		} else {
-			others = append(others, role)
-		}
-	}
-	return append(denying, others...)
 }
 
 // unknownPassword returns the credentials of a password that nobody knows.

@@ -108,9 +108,6 @@ func (ap *applier) apply(c *cluster, want *desired) error {
 	if err != nil {
 		return err
 	}
-	if p.isOlderServer {
-		c.warn("the server is too old to check all changes in advance, or to change a user's roles at one instant")
-	}
 	if len(p.kept) > 0 {
 		c.warn("without --prune, keeping %s that the files omit, beginning with %s",
 			units.Count(len(p.kept), "item"), p.kept[0])

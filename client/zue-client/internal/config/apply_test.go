@@ -210,7 +210,10 @@ func TestTeamUsesItsOwnPermissions(t *testing.T) {
 	require.Zero(t, code, stderr)
 	require.Contains(t, stderr, "the users and roles are left out")
 	require.Equal(t, noChanges, f.apply("payments.ci", exported, "--prune"))
-	require.NotContains(t, f.must("payments.ci", "export"), "search")
+	code, exported, stderr = f.run("payments.ci", "export")
+	require.NotZero(t, code)
+	require.Empty(t, exported)
+	require.Contains(t, stderr, "export a part with --scope")
 
 	const own = "scope: [payments.*]\ntopics: [{name: payments.orders}, {name: payments.refunds, partitions: 3}]\n"
 	f.refuses("payments.ci", own, "would have 6 partitions, but their quota is 5")

@@ -2,9 +2,7 @@ package config
 
 import (
 	"context"
-	"errors"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/zue-log/zue/client"
@@ -38,13 +36,6 @@ func call[A, R any](c *cluster, op api.Op[A, R], argument A) (R, error) {
 	ctx, cancel := context.WithTimeout(c.ctx, c.timeout)
 	defer cancel()
 	return client.Call(ctx, c.client, op, argument)
-}
-
-// isOlderServer reports whether a request has failed because the server does not know the operation or its dry run.
-func isOlderServer(err error) bool {
-	refusal, ok := errors.AsType[*wire.Error](err)
-	return ok && refusal.Code == wire.CodeInvalidMessage &&
-		(strings.Contains(refusal.Message, "has no operation") || strings.Contains(refusal.Message, "dry_run"))
 }
 
 func (c *cluster) isAdministrator() bool { return slices.Contains(c.self.Roles, api.AdminRole) }

@@ -51,8 +51,8 @@ func exportCommand(a *cli.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "export",
 		Short: "Print the cluster's configuration as YAML",
-		Long: `export prints a file for "config apply", without passwords and tokens. It warns of the sections that
-it leaves out because you may not see them.`,
+		Long: `export prints a file for "config apply", without passwords and tokens. With --scope, it leaves out
+the sections that you may not see, and warns of them.`,
 		Example: `  zue-client config export > cluster.yaml
   zue-client config export --scope 'payments.*' > payments.yaml`,
 		Args: cli.WantArgs(),

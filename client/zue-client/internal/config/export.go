@@ -11,8 +11,8 @@ import (
 	"github.com/zue-log/zue/net/wire"
 )
 
-// export returns the file that describes what is within a scope, or everything if the scope is nil. It omits a section
-// that it cannot read completely, so that applying the file does not prune that section.
+// export returns the file that describes what is within a scope, or everything if the scope is nil. From a scope, it
+// omits a section that it may not read completely, so that applying the file does not prune that section.
 func export(c *cluster, within scope) (*file, error) {
 	f := &file{Scope: within}
 	if within == nil && c.isAdministrator() { // others may not see everything that they would then be responsible for
@@ -22,7 +22,7 @@ func export(c *cluster, within scope) (*file, error) {
 		what   string
 		export func(*cluster, *file) error
 	}{
-		{"cluster's settings", exportClusterSettings},
+		{"settings of the cluster", exportClusterSettings},
 		{"topics", exportTopics},
 		{"users and roles", exportAccess},
 		{"quotas", exportQuotas},
@@ -30,10 +30,11 @@ func export(c *cluster, within scope) (*file, error) {
 		{"schemas", exportSchemas},
 	} {
 		switch err := part.export(c, f); {
+		case cli.IsCode(err, wire.CodeForbidden) && within == nil:
+			return nil, fmt.Errorf("user %s may not see all %s: ask an administrator, or export a part with --scope",
+				c.self.User, part.what)
 		case cli.IsCode(err, wire.CodeForbidden):
 			c.warn("the %s are left out, because user %s may not see all of them", part.what, c.self.User)
-		case isOlderServer(err):
-			c.warn("the %s are left out, because the server is too old to list them", part.what)
 		case err != nil:
 			return nil, fmt.Errorf("read the %s: %w", part.what, err)
 		}
@@ -66,7 +67,6 @@ func exportTopics(c *cluster, f *file) error {
 		return err
 	}
 	f.Topics = []topic{}
-	hidden := 0
 	for _, t := range all {
 		exported := topic{Name: t.Name, Partitions: int32(len(t.Partitions)), Settings: exportSettings(overrides(t))}
 		isUntouched := t.Name == defaultTopic && exported.Partitions == 1 && exported.Settings == nil
@@ -74,13 +74,9 @@ func exportTopics(c *cluster, f *file) error {
 			continue
 		}
 		if !slices.ContainsFunc(t.Settings, func(s api.Setting) bool { return s.Name == "cleanup.policy" }) {
-			hidden++
+			return fmt.Errorf("user %s does not have describe-configs on %s", c.self.User, t.Name)
 		}
 		f.Topics = append(f.Topics, exported)
-	}
-	if hidden > 0 {
-		c.warn("the settings of %s are left out, because user %s may not see them",
-			units.Count(hidden, "topic"), c.self.User)
 	}
 	return nil
 }

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
-	"strings"
 	"testing"
 	"time"
 
@@ -132,29 +131,4 @@ func TestInterruptionsOpenNoAccess(t *testing.T) {
 		require.Empty(t, replan().steps, description)
 		require.Subset(t, slices.Concat(before, readable(t, c)), meanwhile, description)
 	}
-}
-
-// A server without batches of changes gets the same changes through the single operations.
-func TestChangesOneByOne(t *testing.T) {
-	f := start(t)
-	c := &cluster{ctx: t.Context(), client: f.dial("root"), timeout: time.Minute}
-	require.NoError(t, c.prepare())
-	_, access, _ := strings.Cut(everything, "\nroles:")
-	access, _, _ = strings.Cut("roles:"+access, "\ngroups:")
-	for _, text := range []string{access, "roles:\nquotas:\nusers: [{name: root, roles: [zue-admin]}]"} {
-		text = "scope: ['*']\n" + text
-		files, err := parse(f.write("f.yaml", text), []byte(text))
-		require.NoError(t, err)
-		want, err := merge(files, true)
-		require.NoError(t, err)
-		p, err := newPlan(c, want, options{prune: true})
-		require.NoError(t, err)
-		require.NotEmpty(t, p.steps)
-		require.NoError(t, p.changeAccessOneByOne(p.steps))
-		require.Equal(t, noChanges, f.apply("root", text, "--prune"))
-	}
-	_, err := call(c, api.Op[api.None, api.None]{Name: "from.the.future"}, api.None{})
-	require.True(t, isOlderServer(err), err)
-	_, err = call(c, api.Op[api.UserChanges, api.None](api.SetQuotas), api.UserChanges{DryRun: true})
-	require.True(t, isOlderServer(err), err)
 }

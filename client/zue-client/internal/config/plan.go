@@ -80,8 +80,6 @@ type plan struct {
 	quotas []api.Quota // those that will apply afterwards, if the files have quotas
 	// changesDefaults says that the cluster's settings may give topics another default retention.
 	changesDefaults bool
-	// isOlderServer says that the server has no dry run of topics, and no batch of changes to users.
-	isOlderServer bool
 }
 
 // newPlan compares the files with the cluster, and checks each step. It changes nothing.

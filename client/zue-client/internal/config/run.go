@@ -52,11 +52,7 @@ func (p *plan) run(batch []*step) error {
 		}
 		return err
 	}
-	err := p.changeAccess(batch, false)
-	if isOlderServer(err) {
-		return p.changeAccessOneByOne(batch)
-	}
-	return err
+	return p.changeAccess(batch, false)
 }
 
 func (p *plan) changeTopics(batch []*step, dryRun bool) ([]api.RefusedChange, error) {
@@ -81,34 +77,6 @@ func (p *plan) changeAccess(batch []*step, dryRun bool) error {
 	return err
 }
 
-// changeAccessOneByOne makes changes on a server that does not have [api.ChangeUsers].
-func (p *plan) changeAccessOneByOne(batch []*step) (err error) {
-	for _, s := range batch {
-		c, m := p.cluster, s.access
-		acls := api.PrincipalACLs{Principal: m.Principal, ACLs: []api.ACL{m.ACL}}
-		switch m.Op {
-		case api.AddUser.Name:
-			_, err = call(c, api.AddUser, api.Password{User: m.User, Credentials: m.Credentials})
-		case api.DeleteUser.Name:
-			_, err = call(c, api.DeleteUser, api.UserName{User: m.User})
-		case api.AssignRole.Name:
-			_, err = call(c, api.AssignRole, api.UserRole{User: m.User, Role: m.Role})
-		case api.UnassignRole.Name:
-			_, err = call(c, api.UnassignRole, api.UserRole{User: m.User, Role: m.Role})
-		case api.CreateACLs.Name:
-			_, err = call(c, api.CreateACLs, acls)
-		case api.DeleteACLs.Name:
-			_, err = call(c, api.DeleteACLs, acls)
-		case api.SetQuotas.Name:
-			_, err = call(c, api.SetQuotas, api.QuotaChanges{Quotas: []api.Quota{m.Quota}})
-		}
-		if err != nil {
-			return s.at.errorf("%s: %w", s.Change, err)
-		}
-	}
-	return nil
-}
-
 // checkTopics lets the server check the steps that change topics.
 func (p *plan) checkTopics() error {
 	// The server judges by the current quotas and partitions. If those change first, planTopics has checked them.
@@ -116,10 +84,6 @@ func (p *plan) checkTopics() error {
 	steps := slices.DeleteFunc(slices.Clone(p.steps), func(s *step) bool { return s.topic == nil })
 	for _, batch := range batches(steps, batchSize) {
 		refused, err := p.changeTopics(batch, true)
-		if isOlderServer(err) {
-			p.isOlderServer = true
-			return nil
-		}
 		if isRefusal(err) { // a missing permission refuses the whole request
 			return p.blame(batch, func(some []*step) error {
 				_, err := p.changeTopics(some, true)
@@ -146,9 +110,6 @@ func (p *plan) checkAccess() error {
 		earlier := prerequisites(steps[:checked], batch)
 		try := func(some []*step) error { return p.changeAccess(slices.Concat(earlier, some), true) }
 		switch err := try(batch); {
-		case isOlderServer(err):
-			p.isOlderServer = true
-			return nil
 		case isRefusal(err):
 			return p.blame(batch, try)
 		case err != nil:

@@ -101,7 +101,7 @@ func listCommand(a *cli.App) *cobra.Command {
 		for _, s := range config.Settings {
 			source := string(s.Source)
 			if s.Suspended != "" {
-				source = "flag or default"
+				source = "suspended"
 				a.Warn(`%s=%s is suspended since a restore: confirm it with "config set"`, s.Name, s.Suspended)
 			} else if s.Source == api.FromStore {
 				source += ", overrides " + cmp.Or(s.Fallback, "-")

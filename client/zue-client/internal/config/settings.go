@@ -91,7 +91,7 @@ func exportSettings(own map[string]string) (s settings) {
 func planGroups(p *plan) error {
 	groups := slices.Clone(p.want.Groups)
 	configured, err := p.cluster.configuredGroups()
-	if err != nil && (p.prune || !isOlderServer(err)) {
+	if err != nil {
 		return err
 	}
 	for _, name := range configured {
