@@ -150,6 +150,30 @@ func (t *Transport) dialHandshake(conn net.Conn, address string, to uint16, prio
 	return dec, conn.SetDeadline(time.Time{})
 }
 
+// Probe returns an error if the server at address would refuse this node's handshake, or would be refused, because it
+// is not the given node or has another cluster secret. It ends the handshake early, so that neither side changes its
+// state. It returns nil if nothing responds, because the node may be started later.
+func (t *Transport) Probe(ctx context.Context, node uint16, address string) error {
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	conn, err := t.opts.Dial(ctx, address)
+	if err == nil {
+		defer conn.Close()
+		defer context.AfterFunc(ctx, func() { _ = conn.Close() })()
+		hello := wire.PeerHello{Version: wire.PeerVersion, From: t.opts.Self, To: node, Nonce: nonce()}
+		if _, err = conn.Write(hello.AppendTo(nil)); err == nil {
+			_, _, err = t.checkChallenge(wire.NewDecoder(conn, maxHandshakeFrame), hello)
+		}
+	}
+	if errors.As(err, new(*refusal)) {
+		return err
+	}
+	return nil
+}
+
+// probeTimeout limits [Transport.Probe].
+const probeTimeout = time.Second
+
 // checkChallenge reads the acceptor's response to hello, and verifies its version, its node id and its proof of the
 // cluster secret. It returns the proof that the dialer must send in turn, and the acceptor's.
 func (t *Transport) checkChallenge(

@@ -66,6 +66,12 @@ func (c *Cluster) Add(ctx context.Context, n core.Node, dialedAddress string) er
 	if err = cmp.Or(err, c.opts.Trust()); err != nil {
 		return err
 	}
+	// A wrong address in the member list would take the place of the right one, or of another node's.
+	if n.ID != c.opts.Self {
+		if err := c.peers.Probe(ctx, uint16(n.ID), n.Address); err != nil {
+			return fmt.Errorf("the server at %s cannot join as node %d: %w", n.Address, n.ID, err)
+		}
+	}
 	return whenStable(ctx, func() error { return c.node.AddNode(ctx, n, ownAddress) })
 }
 

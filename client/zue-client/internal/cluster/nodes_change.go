@@ -200,8 +200,8 @@ func (w *stallDetector) unchangedFor(state string) time.Duration {
 }
 
 // checkNewcomer returns the status of a node that is about to be added, or an error that explains why it cannot join.
-// It returns neither if the node shows its status only to users, whom it gets to know by joining. The nodes then find
-// any mistake when they connect, and [statusPoll.progress] reports it.
+// It returns neither if the node shows its status only to users, whom it gets to know by joining. The leader then
+// checks its id and its secret.
 func (a *app) checkNewcomer(ctx context.Context, poll *statusPoll, n newcomer) (*client.Status, error) {
 	_, port, _ := net.SplitHostPort(n.address)
 	start := fmt.Sprintf("zue-server --join %d %s <data_dir>", n.node, port)
