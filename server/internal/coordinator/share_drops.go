@@ -71,7 +71,7 @@ func (c *Coordinator) DropTotals() map[share.State]uint64 {
 // that an operator has since requeued or dismissed do not count. It returns nil on a follower, and checks no
 // permissions.
 func (c *Coordinator) DroppedJobs() map[string]int {
-	return peek(c, func(m *txn.Machine, _ time.Time) map[string]int { return m.Shares.Dropped() })
+	return peek(c, func(m *txn.Machine, _ time.Time) map[string]int { return m.Shares.Dropped(c.deleted) })
 }
 
 // watchDrops runs until the server stops, and logs the jobs that share groups give up on without a dead letter. It also

@@ -175,11 +175,11 @@ func (c *Coordinator) FailingDeadLetters() int { return len(*c.deadLetterFailure
 // FailingJobs returns, by share group, the number of jobs that keep failing and are retried without a limit. It returns
 // nil on a follower, and checks no permissions.
 func (c *Coordinator) FailingJobs() map[string]int {
-	return peek(c, func(m *txn.Machine, _ time.Time) map[string]int { return m.Shares.Failing() })
+	return peek(c, func(m *txn.Machine, _ time.Time) map[string]int { return m.Shares.Failing(c.deleted) })
 }
 
 // FullOfDelays returns the number of share-partitions that have stopped delivering new records because too many records
 // are waiting for a delayed retry.
 func (c *Coordinator) FullOfDelays() int {
-	return peek(c, func(m *txn.Machine, _ time.Time) int { return m.Shares.FullOfDelays() })
+	return peek(c, func(m *txn.Machine, _ time.Time) int { return m.Shares.FullOfDelays(c.deleted) })
 }

@@ -245,12 +245,13 @@ func (q *queue) droppedCount() uint64 {
 }
 
 // Dropped returns, by share group, the number of records that the group has given up on without a dead letter. Records
-// that an operator has since requeued or dismissed do not count. Groups with a count of 0 are omitted.
-func (m *Machine) Dropped() map[string]int {
+// that an operator has since requeued or dismissed do not count, nor do those of deleted partitions. Groups with a
+// count of 0 are omitted.
+func (m *Machine) Dropped(deleted func(partition uint32) bool) map[string]int {
 	counts := map[string]int{}
 	for name, g := range m.groups {
 		for _, q := range g.queues {
-			if n := q.droppedCount(); n > 0 {
+			if n := q.droppedCount(); n > 0 && !deleted(q.partition) {
 				counts[name] += int(n)
 			}
 		}

@@ -307,15 +307,15 @@ func (q *queue) requeueFailing() {
 }
 
 // Failing returns, by share group, the number of unfinished jobs that have failed at least FailingAfter times. It covers
-// only the groups that keep retrying, and omits those without such jobs.
-func (m *Machine) Failing() map[string]int {
+// only the groups that keep retrying, and omits those without such jobs. Deleted partitions do not count.
+func (m *Machine) Failing(deleted func(partition uint32) bool) map[string]int {
 	counts := map[string]int{}
 	for name, g := range m.groups {
 		if g.pendingOffsets == 0 {
 			continue
 		}
 		for _, q := range g.queues {
-			if n := q.failingCount(); n > 0 {
+			if n := q.failingCount(); n > 0 && !deleted(q.partition) {
 				counts[name] += n
 			}
 		}
@@ -379,7 +379,7 @@ func (q *queue) hasRetryDue() bool {
 
 // FullOfDelays returns the number of share-partitions that have stopped delivering new records because too many records
 // are waiting for a delayed retry.
-func (m *Machine) FullOfDelays() (queues int) {
+func (m *Machine) FullOfDelays(deleted func(partition uint32) bool) (queues int) {
 	for _, g := range m.groups {
 		if g.pendingOffsets < maxDelayed {
 			continue
@@ -389,7 +389,7 @@ func (m *Machine) FullOfDelays() (queues int) {
 			waiting := int(q.parked.countByState[delayed])
 			partitionFull := waiting >= settings.delayedLimit()
 			groupFull := g.pendingOffsets >= maxPending
-			if waiting > 0 && (partitionFull || groupFull) {
+			if waiting > 0 && (partitionFull || groupFull) && !deleted(q.partition) {
 				queues++
 			}
 		}

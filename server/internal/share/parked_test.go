@@ -85,7 +85,8 @@ func TestDelayedJobsHaveTheirOwnBound(t *testing.T) {
 		require.NoError(t, s.ack("a", Ack{first, first + 100, Release}))
 	}
 	require.Equal(t, maxDelayed, s.progress().Delayed)
-	require.Equal(t, 1, s.FullOfDelays())
+	require.Equal(t, 1, s.FullOfDelays(noneDeleted))
+	require.Zero(t, s.FullOfDelays(allDeleted))
 	require.Empty(t, s.take("a", 1))
 	s.wait(time.Hour)
 	require.Equal(t, "0-100#2", s.take("a", 1000))
@@ -109,13 +110,14 @@ func TestHTTPWorkersKeepRetrying(t *testing.T) {
 		require.Empty(t, s.take("a", 2))
 		s.wait(time.Millisecond)
 		if failures == FailingAfter-1 {
-			require.Empty(t, s.Failing())
+			require.Empty(t, s.Failing(noneDeleted))
 			require.Equal(t, "0-1#5", s.take("a", 2), "it may be the job that crashes the worker")
 		}
 		s.take("a", 2)
 	}
 	s.load(nil)
-	require.Equal(t, map[string]int{"g": 2}, s.Failing())
+	require.Equal(t, map[string]int{"g": 2}, s.Failing(noneDeleted))
+	require.Empty(t, s.Failing(allDeleted))
 	require.NoError(t, s.ack("a", Ack{0, 1, Reject}, Ack{1, 2, Renew}))
 
 	// The lock expires, after more failures than the log can count.
@@ -231,13 +233,14 @@ func TestDroppedJobsAreListedAndRedrivenOnce(t *testing.T) {
 	s.wait(time.Minute)
 	require.Equal(t, []Drop{{"g", 1, Rejected, 1, 0, 0}, {"g", 1, Exhausted, 1, 2, 2}, {"g", 1, Exhausted, 1, 3, 3}}, s.drops)
 	s.load(nil)
-	require.Equal(t, map[string]int{"g": 3}, s.Dropped())
+	require.Equal(t, map[string]int{"g": 3}, s.Dropped(noneDeleted))
+	require.Empty(t, s.Dropped(allDeleted))
 	freed := s.acquire("a", 1).Freed
 	require.Equal(t, []Failure{{0, 1, Rejected}, {2, 4, Exhausted}}, s.redrive())
 	require.Error(t, freed.Err())
 	s.load(nil)
 	require.Empty(t, s.redrive())
-	require.Empty(t, s.Dropped())
+	require.Empty(t, s.Dropped(noneDeleted))
 	require.Equal(t, "0-1#1 2-4#1", s.take("a", 9))
 }
 
@@ -286,11 +289,11 @@ func TestFullListCountsItsOldestFailures(t *testing.T) {
 	listed, unlisted := s.Failures("g", 1)
 	require.NotZero(t, unlisted)
 	require.Equal(t, 2*unlisted, listed[0].First)
-	require.Equal(t, map[string]int{"g": 500}, s.Dropped())
+	require.Equal(t, map[string]int{"g": 500}, s.Dropped(noneDeleted))
 	c, _ := s.ForgetFailures("g", 1, false)
 	s.commit(c)
 	s.load(nil)
-	require.Empty(t, s.Dropped())
+	require.Empty(t, s.Dropped(noneDeleted))
 }
 
 func TestQueueWorksWhenOthersHaveUsedUpTheMemory(t *testing.T) {
@@ -366,3 +369,6 @@ func TestOldDeadLettersMakeSpaceForThoseOfOtherPartitions(t *testing.T) {
 	require.Len(t, s.failures(), 100)
 	require.Equal(t, maxFailedRanges+minFailedRanges, s.ListedSpans("g"))
 }
+
+func noneDeleted(uint32) bool { return false }
+func allDeleted(uint32) bool  { return true }
