@@ -396,6 +396,7 @@ func (in *instance) startServices(schemas *registry.Store) {
 		Describe: in.describe, SettingUp: in.setup.running.Load,
 		ScrubInterval: o.Server.ScrubInterval, ScrubRate: o.Server.ScrubRate, MinDeadline: o.Deadlines.Min,
 		MoveOffsets: func(t catalog.Topic) error { return coordinator.MoveOffsets(in.groups, t) },
+		WouldExpire: func(d time.Duration) (int, error) { return coordinator.WouldExpire(in.groups, d) },
 	})
 	broker.Handle(in.broker, api.ListClients, in.listClients)
 	in.backups.busy = make(chan struct{}, 1)

@@ -40,6 +40,8 @@ type Options struct {
 	MinDeadline time.Duration
 	// MoveOffsets moves the groups' offsets in the partitions of a deleted topic to the name with which it returns.
 	MoveOffsets func(catalog.Topic) error
+	// WouldExpire returns how many groups would lose offsets now if offsets-retention had the given value.
+	WouldExpire func(time.Duration) (groups int, err error)
 }
 
 // Admin holds the handlers for each subject.
@@ -99,7 +101,7 @@ func New(b *broker.Broker, o Options) *Admin {
 	a.Topics.register()
 	deletedTopics{a.Topics}.register()
 	a.tasks.Go(deletedTopics{a.Topics}.purgeRegularly)
-	clusterConfig{b, o.Node}.register()
+	clusterConfig{b, o.Node, o.WouldExpire}.register()
 	a.Users.register()
 	a.Nodes.register()
 	broker.Handle(b, api.GetStatus, a.Monitor.getStatus)

@@ -11,7 +11,6 @@ import (
 
 	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/net/api"
-	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication"
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/cleaner"
@@ -24,8 +23,9 @@ import (
 
 // clusterConfig lists and changes the settings of the cluster. docs/internals/cluster-settings.md has the design.
 type clusterConfig struct {
-	broker *broker.Broker
-	node   *replication.Node
+	broker      *broker.Broker
+	node        *replication.Node
+	wouldExpire func(time.Duration) (groups int, err error)
 }
 
 func (cc clusterConfig) register() {
@@ -212,8 +212,12 @@ func (cc clusterConfig) loss(s *settings.Setting, value int64) (string, error) {
 	case settings.Records:
 		return cc.lostRecords(s, value)
 	case settings.Offsets:
-		if _, hasGroups := topics.Lookup(wire.OffsetsTopic); hasGroups {
-			return "the offsets of the groups that have had no members for " + s.Format(value), nil
+		groups, err := cc.wouldExpire(time.Duration(value))
+		if err != nil {
+			return "", errcode.New(errcode.Overloaded, "the offsets of the groups are not available: retry (%w)", err)
+		}
+		if groups > 0 {
+			return "offsets of " + units.Count(groups, "group"), nil
 		}
 	case settings.Backups:
 		oldest := cc.node.BackupStatus().OldestBaseBackup
@@ -222,10 +226,14 @@ func (cc clusterConfig) loss(s *settings.Setting, value int64) (string, error) {
 			return "the backups that are older than " + s.Format(value), nil
 		}
 	case settings.DeletedTopics:
+		var partitions int64
 		for _, t := range topics.Hidden().List("") {
-			if value -= int64(len(t.Partitions)); value < 0 {
-				return "deleted topics that can still be undeleted", nil
-			}
+			partitions += int64(len(t.Partitions))
+		}
+		// The wait takes at most a quarter of the deadline for erasure.
+		endsWait := s == settings.SegmentAge && partitions > 0 && time.Duration(value)/4 < catalog.MaxUndoWait
+		if endsWait || s == settings.MaxPartitions && partitions > value {
+			return "deleted topics that can still be undeleted", nil
 		}
 	}
 	return "", nil

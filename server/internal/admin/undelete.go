@@ -143,7 +143,8 @@ func (d deletedTopics) find(c *broker.Caller, in api.DeletedName, needed ...api.
 		return catalog.HiddenTopic{}, errcode.New(errcode.ChangeRefused, "%w", err)
 	}
 	return catalog.HiddenTopic{}, errcode.New(errcode.UnknownTopic, "there is no deleted topic %q: "+
-		"a deletion is final after an hour at most, and then only a backup has the records", in.Topic)
+		"a deletion is final after an hour at most, a purge or a restore, and then only a backup has the records",
+		in.Topic)
 }
 
 // freeName returns a topic's former name or, if that is in use, a similar one that is not.

@@ -3,6 +3,7 @@ package coordinator
 import (
 	"time"
 
+	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/statelog"
 	"github.com/zue-log/zue/server/internal/groups"
 	"github.com/zue-log/zue/server/internal/txn"
@@ -73,4 +74,17 @@ func (c *Coordinator) expireOffsets(group string, withStale bool) (deleted int, 
 		deleted += inRound
 	}
 	return deleted, true
+}
+
+// WouldExpire returns how many groups would lose offsets now if offsets-retention had the given value. It checks no
+// permissions, and this node must be the leader.
+func WouldExpire(c *Coordinator, retention time.Duration) (n int, err error) {
+	if _, hasGroups := c.node.Catalog().Lookup(wire.OffsetsTopic); !hasGroups {
+		return 0, nil
+	}
+	err = c.runner.Write(c.limits.Stopping, func(m *txn.Machine, now time.Time) (statelog.Change, error) {
+		n = groups.WouldExpire(m.Machine, now, retention)
+		return statelog.Change{}, nil
+	})
+	return n, err
 }

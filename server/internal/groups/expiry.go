@@ -116,6 +116,25 @@ func (m *Machine) AbandonedTopics(group string) map[string]bool {
 	return abandoned
 }
 
+// WouldExpire returns how many groups would lose offsets now if the default retention were the given one.
+func WouldExpire(m *Machine, now time.Time, retention time.Duration) (groups int) {
+	current, _ := m.config.Retention()
+	_, latest := m.Clocks(now)
+	if latest == unknownTime {
+		latest = now.UnixMilli()
+	}
+	for group, g := range m.offsets {
+		// A shorter retention has the effect of a later time.
+		for name, isUnused := range m.unusedOffsets(group, latest+(current-retention).Milliseconds()) {
+			if isUnused && g.byPartition[name].retentionMillis == defaultRetention {
+				groups++
+				break
+			}
+		}
+	}
+	return groups
+}
+
 // StaleMemory returns the part of the memory for offsets that the stale ones need.
 func (m *Machine) StaleMemory() int64 { return m.staleMemory }
 

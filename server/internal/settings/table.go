@@ -35,7 +35,7 @@ var (
 	})
 	SegmentAge = declare(Setting{
 		Name: "segment-age", Key: catalog.SegmentAge, Kind: Duration, Min: millisecond,
-		Default: int64(DefaultDeadline), KafkaName: "log.roll.ms",
+		Default: int64(DefaultDeadline), KafkaName: "log.roll.ms", Deletes: DeletedTopics,
 		Doc: "default of segment.ms: deleted records are erased from disk within this time",
 	})
 	MaxCompactionLag = declare(Setting{

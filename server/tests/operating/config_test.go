@@ -3,6 +3,7 @@ package operating_test
 import (
 	"net/http"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -186,4 +187,25 @@ func TestStoredBucketSettingsReplaceTheFlags(t *testing.T) {
 	keep = 0 // without a stored value, the server refuses to lose this flag
 	n.Start()
 	require.Equal(t, (20 * 24 * time.Hour).Seconds(), n.Status().Bucket.KeepSeconds)
+}
+
+func TestConsentIsOnlyForWhatExists(t *testing.T) {
+	t.Parallel()
+	n := servertest.StartCluster(t, 1).Nodes[0]
+	a := servertest.NewAPI(t, n.Address)
+	deletes := func(setting string) string {
+		return a.Want(http.StatusOK, "PATCH /v1/config", `{"dry_run":true,"settings":{`+setting+`}}`)
+	}
+	require.NoError(t, servertest.CommitOffset(t, servertest.Dial(t, n.Address), "g", 0))
+	require.NotContains(t, deletes(`"offsets-retention":"30d"`), "deletes")
+	require.NotContains(t, deletes(`"offsets-retention":"1h"`), "deletes")
+	n.Eventually("the offset to be a millisecond old", func() error {
+		return servertest.ErrorUnless(strings.Contains(deletes(`"offsets-retention":"1ms"`), "offsets of 1 group"))
+	})
+
+	require.NotContains(t, deletes(`"segment-age":"1h"`), "deletes")
+	n.Dial().Create("old", 1)
+	require.NoError(t, n.AdminClient().DeleteTopics(t.Context(), "old"))
+	require.NotContains(t, deletes(`"segment-age":"4h"`), "deletes")
+	require.Contains(t, deletes(`"segment-age":"1h"`), "can still be undeleted")
 }
