@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"strings"
 	"syscall"
 	"time"
 
@@ -31,6 +32,9 @@ func hint(err error) string {
 	if refusal, ok := errors.AsType[*wire.Error](err); ok {
 		if isOpError && op.Op == client.OpTrim && refusal.Code == wire.CodeInvalidOffset {
 			return "to remove all records, use --before end"
+		}
+		if refusal.Code == wire.CodeChangeRefused && strings.Contains(refusal.Message, "deletion.protection=") {
+			return `"zue-client topic alter" changes that setting`
 		}
 		if codeHints[refusal.Code] == hintCheckLog && errors.Is(err, client.ErrNotApplied) {
 			// Replication failed before the record was sent, so there is no need to check the log for it.

@@ -54,7 +54,7 @@ func planAccess(p *plan) error {
 	for _, name := range names {
 		want, listed := wanted[name]
 		want.Name = name
-		if !listed && !isExternal(name) && p.prunes(usersSection, name) {
+		if !listed && !isExternal(name) && p.prunes(usersSection, name, "user "+name) {
 			a.add(unassignRoles, place{}, "", "delete user "+name+", with its ACLs, tokens and quotas",
 				api.UserChange{Op: api.DeleteUser.Name, User: name})
 			continue
@@ -123,7 +123,7 @@ func (a *accessPlanner) planACLs(s section, principal string, want []acl, have [
 			api.UserChange{Op: api.CreateACLs.Name, Principal: principal, ACL: x})
 	}
 	for _, x := range have {
-		if wanted[x] || !a.plan.prunes(s, nameOfACL(x)) {
+		if wanted[x] || !a.plan.prunes(s, nameOfACL(x), fmt.Sprintf("the ACL of %s: %s", principal, x)) {
 			continue
 		}
 		in := removePhase
@@ -149,7 +149,7 @@ func (a *accessPlanner) planUser(want user, have api.User) {
 		a.addUser(want)
 	}
 	for _, role := range have.Roles {
-		if !slices.Contains(want.Roles, role) && a.plan.prunes(usersSection, role) {
+		if !slices.Contains(want.Roles, role) && a.plan.prunes(usersSection, role, "role "+role+" of "+want.Name) {
 			a.add(unassignRoles, want.place, principal, fmt.Sprintf("take role %s from %s", role, want.Name),
 				api.UserChange{Op: api.UnassignRole.Name, User: want.Name, Role: role})
 			if role == api.AdminRole {
@@ -271,7 +271,7 @@ func planQuotas(p *plan) error {
 	for _, q := range list.Quotas {
 		removal := api.Quota{QuotaEntity: q.QuotaEntity, Name: q.Name}
 		switch _, omitted := have[removal]; {
-		case omitted && p.prunes(quotasSection, nameOfQuota(q.QuotaEntity)):
+		case omitted && p.prunes(quotasSection, nameOfQuota(q.QuotaEntity), "a quota of "+q.QuotaEntity.String()):
 			set(place{}, removal, q.Value)
 		case omitted:
 			p.quotas = append(p.quotas, q.Quota)

@@ -47,7 +47,8 @@ scope of a file that has its section, such as topics.`,
 	}
 	flags := cmd.Flags()
 	flags.BoolVar(&ap.dryRun, "dry-run", false, "only check and print the changes")
-	flags.BoolVar(&ap.failOnDrift, "fail-on-drift", false, "with --dry-run, exit with status 1 if there are changes")
+	flags.BoolVar(&ap.failOnDrift, "fail-on-drift", false,
+		"with --dry-run, exit with status 1 if the cluster differs from the files")
 	flags.BoolVar(&ap.prune, "prune", false, "remove what the files omit, within their scopes")
 	addAllowDeletion(cmd, &ap.allowDeletion)
 	return cmd
@@ -134,7 +135,7 @@ func (ap *applier) apply(c *cluster, want *desired) error {
 // execute makes the steps of a plan if the flags allow it, and returns how many it has made for certain.
 func (ap *applier) execute(p *plan) (applied int, err error) {
 	switch {
-	case ap.failOnDrift && len(p.steps) > 0:
+	case ap.failOnDrift && len(p.steps)+len(p.kept) > 0:
 		return 0, errors.New("the cluster differs from the files")
 	case ap.dryRun:
 		return 0, nil

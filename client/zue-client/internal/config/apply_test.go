@@ -181,6 +181,9 @@ func TestPruneStaysWithinTheScope(t *testing.T) {
 	_, stdout, stderr := f.run("root", "apply", f.write("f.yaml", nothing))
 	require.Equal(t, noChanges, stdout)
 	require.Contains(t, stderr, "without --prune, keeping 14 items")
+	code, _, stderr := f.run("root", "apply", f.write("f.yaml", nothing), "--dry-run", "--fail-on-drift")
+	require.Equal(t, 1, code, "what was added by hand is drift too")
+	require.Contains(t, stderr, "beginning with the ACL of Role:payments.team")
 	require.Equal(t, noChanges, f.apply("root", "scope: ['*']", "--prune"), "an absent section is not pruned")
 	require.Equal(t, `remove ACL of Role:payments.team: admin on group:payments.*
 remove ACL of Role:payments.team: admin on payments.*

@@ -74,7 +74,7 @@ type plan struct {
 	want    *desired
 
 	steps    []*step
-	kept     []string // what only --prune would remove, such as "orders under topics"
+	kept     []string // what only --prune would remove, such as "topic orders"
 	problems problems
 
 	quotas []api.Quota // those that will apply afterwards, if the files have quotas
@@ -98,7 +98,7 @@ func newPlan(c *cluster, want *desired, o options) (*plan, error) {
 	} {
 		if i := slices.IndexFunc(part.sections, want.has); i >= 0 {
 			if err := part.plan(p); err != nil {
-				return nil, fmt.Errorf("read the %s: %w", part.sections[i], err)
+				return nil, fmt.Errorf("compare the section %s with the cluster: %w", part.sections[i], err)
 			}
 		}
 	}
@@ -116,13 +116,14 @@ func (p *plan) hasPhase(wanted phase) bool {
 	return slices.ContainsFunc(p.steps, func(s *step) bool { return s.phase == wanted })
 }
 
-// prunes reports whether to remove something that the files omit. name decides whether it is in a section's scope.
-func (p *plan) prunes(s section, name string) bool {
+// prunes reports whether to remove something that the files omit. name decides whether it is in a section's scope,
+// and what describes it.
+func (p *plan) prunes(s section, name, what string) bool {
 	if !p.want.scopes[s].covers(name) {
 		return false
 	}
 	if !p.prune {
-		p.kept = append(p.kept, name+" under "+string(s))
+		p.kept = append(p.kept, what)
 	}
 	return p.prune
 }

@@ -77,7 +77,7 @@ func (sp *schemaPlanner) planSettings(want subject) (level, mode string, err err
 	}
 	have := settingsOfSchemas(current.Own.Compatibility, current.Own.Normalize)
 	changes := p.diffSettings(exportSettings(settingsOfSchemas(want.Compatibility, want.Normalize)), have,
-		func(string) bool { return p.prunes(in, name) })
+		func(setting string) bool { return p.prunes(in, name, setting+" of "+what) })
 	level, mode = cmp.Or(want.Compatibility, current.Own.Compatibility), current.Effective.Mode
 	if len(changes) == 0 {
 		return level, mode, nil
@@ -258,7 +258,7 @@ func (sp *schemaPlanner) planDeletions() error {
 	var pruned []api.Subject
 	isPruned := map[string]bool{}
 	for _, name := range names {
-		if _, listed := sp.listed[name]; listed || !p.prunes(subjectsSection, name) {
+		if _, listed := sp.listed[name]; listed || !p.prunes(subjectsSection, name, "subject "+name) {
 			continue
 		}
 		described, err := call(p.cluster, api.DescribeSubject, api.SubjectName{Subject: name})

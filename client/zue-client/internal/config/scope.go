@@ -24,6 +24,9 @@ func (s scope) check() error {
 		if entry == "" || strings.Contains(strings.TrimSuffix(entry, "*"), "*") {
 			return fmt.Errorf("scope %q: must be a name, a prefix followed by *, or * for the whole cluster", entry)
 		}
+		if strings.HasSuffix(entry, ".") { // as a quota's prefix is written
+			return fmt.Errorf("scope %q: write %s* for a prefix", entry, entry)
+		}
 	}
 	return nil
 }

@@ -3,6 +3,7 @@ package config
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"strings"
 
@@ -12,6 +13,7 @@ import (
 	"github.com/zue-log/zue/client/zue-client/internal/cli"
 	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/net/api"
+	"github.com/zue-log/zue/net/wire"
 )
 
 func setCommand(a *cli.App) *cobra.Command {
@@ -69,6 +71,9 @@ func changeCommand(a *cli.App, cmd *cobra.Command) *cobra.Command {
 func changeConfig(ctx context.Context, a *cli.App, c *client.Client, request api.ConfigChange) error {
 	trial := api.ConfigChange{Settings: request.Settings, DryRun: true, AllowDeletion: true}
 	result, err := client.Call(ctx, c, api.ChangeConfig, trial)
+	if refusal, ok := errors.AsType[*wire.Error](err); ok && refusal.Code == wire.CodeInvalidTopic {
+		return errors.New(refusal.Message) // the protocol has one code for all invalid settings
+	}
 	if err != nil {
 		return err
 	}

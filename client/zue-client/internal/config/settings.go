@@ -95,7 +95,7 @@ func planGroups(p *plan) error {
 		return err
 	}
 	for _, name := range configured {
-		if _, listed := p.want.declared["group "+name]; !listed && p.prunes(groupsSection, name) {
+		if _, listed := p.want.declared["group "+name]; !listed && p.prunes(groupsSection, name, "the settings of group "+name) {
 			groups = append(groups, group{Name: name})
 		}
 	}
@@ -104,7 +104,9 @@ func planGroups(p *plan) error {
 		if err != nil {
 			return g.errorf("%w", err)
 		}
-		changes := p.diffSettings(g.Settings, have, func(string) bool { return p.prunes(groupsSection, g.Name) })
+		changes := p.diffSettings(g.Settings, have, func(setting string) bool {
+			return p.prunes(groupsSection, g.Name, setting+" of group "+g.Name)
+		})
 		if len(changes) == 0 {
 			continue
 		}
@@ -143,7 +145,7 @@ func planSettings(p *plan) error {
 		switch {
 		case listed && stored && !v.isNull && v.text == s.Value, listed && v.isNull && !stored && s.Suspended == "":
 			delete(changes, s.Name) // so that a user who may not change settings can check for drift
-		case !listed && stored && p.prunes(settingsSection, wholeCluster):
+		case !listed && stored && p.prunes(settingsSection, wholeCluster, "the setting "+s.Name):
 			changes[s.Name] = nil
 		}
 	}

@@ -30,6 +30,17 @@ func planTopics(p *plan) error {
 		omitted[t.Name] = t
 		partitions[t.Name] = len(t.Partitions)
 	}
+	deleted, err := call(p.cluster, api.ListDeletedTopics, api.DeletedQuery{Limit: api.MaxTopics})
+	if err != nil {
+		return err
+	}
+	for _, t := range deleted.Topics {
+		_, isWanted := p.want.declared["topic "+t.Name]
+		if _, exists := omitted[t.Name]; isWanted && !exists {
+			p.cluster.warn(`topic %s was deleted recently, and a new one is empty: "zue-client topic undelete %[1]s" `+
+				"brings its records back", t.Name)
+		}
+	}
 	for _, want := range p.want.Topics {
 		have, exists := omitted[want.Name]
 		delete(omitted, want.Name)
@@ -42,7 +53,8 @@ func planTopics(p *plan) error {
 	}
 	for _, t := range all {
 		_, isOmitted := omitted[t.Name]
-		if !isOmitted || wire.ReservedTopic(t.Name) || t.Name == defaultTopic || !p.prunes(topicsSection, t.Name) {
+		if !isOmitted || wire.ReservedTopic(t.Name) || t.Name == defaultTopic ||
+			!p.prunes(topicsSection, t.Name, "topic "+t.Name) {
 			continue
 		}
 		delete(partitions, t.Name)
@@ -99,7 +111,7 @@ func planAlteration(p *plan, want topic, have api.Topic) error {
 	own := overrides(have)
 	changes := p.diffSettings(want.Settings, own, func(name string) bool {
 		isKept := name == storageSetting || name == protectionSetting && own[name] == "true"
-		return !isKept && !wire.ReservedTopic(want.Name) && p.prunes(topicsSection, want.Name)
+		return !isKept && !wire.ReservedTopic(want.Name) && p.prunes(topicsSection, want.Name, name+" of topic "+want.Name)
 	})
 	if storage := changes[storageSetting]; storage != nil && *storage == "local" && own[storageSetting] == "" {
 		delete(changes, storageSetting) // it is local already

@@ -49,16 +49,22 @@ ends that wait, also for a topic that is already deleted.`,
 		case !yes && (t.name == nil || !progress.IsTerminal(a.Stdin)):
 			return program.Usagef("missing: --yes, because delete can ask only if standard input is a terminal")
 		}
+		remove, question, done := d.delete, "delete topic %s with all its records", "deleted"
+		if purge {
+			remove = func(ctx context.Context, c *client.Client, names []string) error {
+				return purgeTopics(ctx, c, names, id)
+			}
+			question, done = question+", without a way to undo it", "purged"
+		}
+		if id != 0 {
+			question = fmt.Sprintf("make the deletion of the former topic %%s, id %d, final", id)
+		}
 		if t.name != nil {
-			if err := a.Confirm(ctx, s, yes, fmt.Sprintf("delete topic %s with all its records", *t.name)); err != nil {
+			if err := a.Confirm(ctx, s, yes, fmt.Sprintf(question, *t.name)); err != nil {
 				return err
 			}
 		}
-		remove := d.delete
-		if purge {
-			remove = func(ctx context.Context, c *client.Client, names []string) error { return d.purge(ctx, c, names, id) }
-		}
-		return a.changeTopics(ctx, s, t, "deleting", "deleted", remove)
+		return a.changeTopics(ctx, s, t, "deleting", done, remove)
 	})
 	cmd.Flags().BoolVar(&purge, "purge", false, "make the deletion final at once, so that it cannot be undone")
 	cmd.Flags().Uint32Var(&id, "id", 0, "with --purge: "+idUsage)
@@ -78,9 +84,9 @@ func (d deletions) delete(ctx context.Context, c *client.Client, names []string)
 	return nil
 }
 
-// purge deletes topics for good. If no topic has a name, it purges the deleted ones that had it. With an id, it purges
-// only that deleted topic.
-func (d deletions) purge(ctx context.Context, c *client.Client, names []string, id uint32) error {
+// purgeTopics deletes topics for good. A name stands either for a topic or for the deleted ones that had it, and is
+// refused if there are both. With an id, it affects only that deleted topic.
+func purgeTopics(ctx context.Context, c *client.Client, names []string, id uint32) error {
 	purgeDeleted := func(name string, id uint32) error {
 		_, err := client.Call(ctx, c, api.PurgeTopic, api.DeletedName{TopicName: api.TopicName{Topic: name}, ID: id})
 		return err
@@ -88,33 +94,53 @@ func (d deletions) purge(ctx context.Context, c *client.Client, names []string, 
 	if id != 0 {
 		return purgeDeleted(names[0], id)
 	}
-	err := client.PurgeTopics(ctx, c, names...)
-	refused, _ := errors.AsType[client.TopicErrors](err)
-	var remaining client.TopicErrors
-	for _, r := range refused {
-		found, _ := deletedTopics(ctx, c, r.Topic) // after an error, r says that the topic was not purged
-		if r.Err.Code != wire.CodeUnknownTopic || len(found) == 0 {
-			remaining = append(remaining, r)
-			continue
+	deleted, err := deletedByName(ctx, c, names)
+	if err != nil {
+		return err
+	}
+	var present []string
+	for _, name := range names {
+		if len(deleted[name]) == 0 {
+			present = append(present, name)
+		} else if _, err := c.Topic(ctx, name); err == nil {
+			return fmt.Errorf("%s is the name of both a topic and a deleted one: to purge only the deleted one, add "+
+				"--id %d; to purge both, first delete the topic without --purge", name, deleted[name][0].ID)
+		} else if !cli.IsCode(err, wire.CodeUnknownTopic) {
+			return err
 		}
-		for _, t := range found {
+	}
+	for _, topics := range deleted {
+		for _, t := range topics {
 			if err := purgeDeleted(t.Name, t.ID); err != nil {
 				return err
 			}
 		}
 	}
-	switch {
-	case len(remaining) > 0:
-		return remaining
-	case len(refused) > 0:
+	if present == nil {
 		return nil
-	case err == nil && len(names) == 1:
-		if found, _ := deletedTopics(ctx, c, names[0]); len(found) > 0 {
-			fmt.Fprintf(d.app.Stderr, "%s of this name can still be undeleted: to purge those too, repeat the command\n",
-				units.Count(len(found), "earlier topic"))
+	}
+	return client.PurgeTopics(ctx, c, present...)
+}
+
+// deletedByName returns the topics that had one of the names, and can be undeleted.
+func deletedByName(ctx context.Context, c *client.Client, names []string) (map[string][]api.DeletedTopic, error) {
+	list, err := client.Call(ctx, c, api.ListDeletedTopics, api.DeletedQuery{Limit: api.MaxTopics})
+	if err != nil {
+		return nil, err
+	}
+	all, wanted := map[string][]api.DeletedTopic{}, map[string][]api.DeletedTopic{}
+	for _, t := range list.Topics {
+		all[t.Name] = append(all[t.Name], t)
+	}
+	for _, name := range names {
+		wanted[name] = all[name]
+		if list.Count > len(list.Topics) { // the list is incomplete
+			if wanted[name], err = deletedTopics(ctx, c, name); err != nil {
+				return nil, err
+			}
 		}
 	}
-	return err
+	return wanted, nil
 }
 
 // deletedTopics returns the topics that had a name and can be undeleted, the last deletion first.
@@ -203,6 +229,9 @@ func (d deletions) undelete(ctx context.Context, c *client.Client, request api.U
 		return fmt.Errorf("%d deleted topics had the name %s: choose one with --id", len(found), request.Topic)
 	}
 	t, err := client.Call(ctx, c, api.UndeleteTopic, request)
+	if refusal, ok := errors.AsType[*wire.Error](err); ok && refusal.Code == wire.CodeUnknownTopic {
+		return fmt.Errorf(`%s; "zue-client topic list --deleted" shows what can be undeleted`, refusal.Message)
+	}
 	if err != nil {
 		return err
 	}
