@@ -105,7 +105,7 @@ func (m *Member) checkAccess(ctx context.Context, clusterID uint64) error {
 	// A node that is moving to a new bucket (--former-bucket) does expect it to be empty, until it has passed this
 	// test.
 	migrating := len(o.FormerBuckets) > 0 && !m.bucketHasPassed()
-	if m.lastBucket() != "" && !migrating {
+	if m.opts.lastBucket() != "" && !migrating {
 		// A bucket is acquired once a cluster has reserved it for its backups.
 		acquired, err := repository.IsAcquired(ctx, o.Bucket)
 		if !acquired && err == nil && core.IsPromoted(clusterID) { // the bucket may have been lost with the first site
@@ -115,7 +115,7 @@ func (m *Member) checkAccess(ctx context.Context, clusterID uint64) error {
 			return cmp.Or(err, errEmptyBucket)
 		}
 	}
-	if m.isRehearsal() {
+	if m.opts.isRehearsal() {
 		_, err := repository.IsAcquired(ctx, o.Bucket) // only reads
 		return err
 	}
@@ -157,13 +157,13 @@ func (in *instance) recheckBucket() {
 }
 
 // lastBucket returns the location of the bucket that last passed the startup check, or "" if none is recorded.
-func (m *Member) lastBucket() string {
-	text, _ := os.ReadFile(filepath.Join(m.opts.Dir, BucketFile)) // a new node has no such file
+func (o *MemberOptions) lastBucket() string {
+	text, _ := os.ReadFile(filepath.Join(o.Dir, BucketFile)) // a new node has no such file
 	return string(text)
 }
 
 // bucketHasPassed reports whether the configured bucket is recorded as having passed the startup check before.
-func (m *Member) bucketHasPassed() bool { return m.lastBucket() == m.opts.Backup.Bucket.String() }
+func (m *Member) bucketHasPassed() bool { return m.opts.lastBucket() == m.opts.Backup.Bucket.String() }
 
 // saveBucketLocation records the location of the backup bucket in BucketFile, unless it is already there. The server
 // checks its bucket at startup, and tolerates an outage of a bucket that is recorded in this file. The log must be
@@ -174,7 +174,7 @@ func (m *Member) saveBucketLocation() {
 	}
 	// After a failed check, keep the recorded location, because the new one may be mistyped. If none is recorded, write
 	// it anyway: a new node that has joined during an outage of the bucket must be able to restart.
-	if m.bucketProblem.Load() != nil && m.lastBucket() != "" {
+	if m.bucketProblem.Load() != nil && m.opts.lastBucket() != "" {
 		return
 	}
 	f, err := os.Create(filepath.Join(m.opts.Dir, BucketFile))
@@ -188,23 +188,31 @@ func (m *Member) saveBucketLocation() {
 	}
 }
 
+// withoutBucket returns what a node lacks if it has no bucket, or "". isMeant says that the operator has ended the
+// backup.
+func withoutBucket(topics *catalog.Reader, isMeant bool) string {
+	tiered, _ := topics.Objects().AllLive() // the node may not know them yet
+	switch {
+	case len(tiered) > 0 || topics.AnyPolicy(func(p catalog.Policy) bool { return p.Tiering.Uploads }):
+		return "topics are tiered, but this node can neither read nor upload their older records: start it with --bucket"
+	case topics.Objects().HasDirectTopics():
+		return "the cluster has direct topics, but this node can neither read nor write their records: " +
+			"start it with --bucket"
+	case topics.BucketState().Used() && !isMeant:
+		return "the cluster has had a continuous backup, but this node was started without --bucket: " +
+			"add the flag again, or confirm the end of the backup with --bucket none"
+	}
+	return ""
+}
+
 // describeBucket adds the state of the continuous backup and of tiered storage to st, with any warnings about them.
 func (in *instance) describeBucket(st *api.Status) {
 	o := in.member.opts.Backup
 	topics := in.node.Catalog()
 	tiered, _ := topics.Objects().AllLive() // the node may not know them yet
 	if o.Bucket == nil {
-		if len(tiered) > 0 || topics.AnyPolicy(func(p catalog.Policy) bool { return p.Tiering.Uploads }) {
-			st.Warnings = append(st.Warnings, "topics are tiered, but this node can neither read nor upload their "+
-				"older records: start it with --bucket")
-		} else if topics.Objects().HasDirectTopics() {
-			st.Warnings = append(st.Warnings,
-				"the cluster has direct topics, but this node can neither read nor write "+
-					"their records: start it with --bucket")
-		} else if topics.BucketState().Used() && !in.member.opts.Server.NoBucket {
-			st.Warnings = append(st.Warnings,
-				"the cluster has had a continuous backup, but this node was started without --bucket: "+
-					"add the flag again, or confirm the end of the backup with --bucket none")
+		if warning := withoutBucket(topics, in.member.opts.Server.NoBucket); warning != "" {
+			st.Warnings = append(st.Warnings, warning)
 		}
 		return
 	}

@@ -51,10 +51,11 @@ type examination struct {
 	m        *Member
 	contents dirContents
 
-	refusal     error // from the checks before the log is opened
-	openErr     error // from opening the log and loading its metadata
-	bucketErr   error // why the server would start, but not use its bucket
-	damage      error // the first damage in the log, which a start may not notice
+	refusal     error  // from the checks before the log is opened
+	openErr     error  // from opening the log and loading its metadata
+	bucketErr   error  // why the server would start, but not use its bucket
+	damage      error  // the first damage in the log, which a start may not notice
+	needsBucket string // why the log cannot do without a bucket, if the options have none
 	tornBytes   int64
 	cutFiles    []string
 	endOffset   uint64
@@ -145,6 +146,9 @@ func (e *examination) open(ctx context.Context) error {
 		}
 	}
 	e.role = node.BasicStatus().Role
+	if o.Backup.Bucket == nil { // a restored directory has no record of its bucket
+		e.needsBucket = withoutBucket(node.Catalog(), true)
+	}
 	if e.refusal == nil && o.Backup.Bucket != nil {
 		e.bucketErr = withTimeout(bucketCheckTimeout, func(ctx context.Context) error {
 			return e.compareBucket(ctx, log, node.Catalog())

@@ -103,11 +103,14 @@ func (e *examination) advise() (*Diagnosis, error) {
 		id := strconv.Itoa(int(o.Self))
 		return diagnosis("removed node", e.setAside()+" && "+e.start(), e.describeLog(),
 			"The node was removed from its cluster. If you do not want it back, you can delete the directory.").
-			or("Then add it again", "zue-client cluster add "+id+" "+e.address()+" --nodes <leader>"), nil
+			or("Then add it again", "zue-client cluster add "+id+" "+e.address()+" --nodes <leader>"+e.clientTLS()), nil
 	case o.Backup.Bucket == nil && e.lastBucket() != "" && !o.Server.NoBucket:
 		return diagnosis("flags missing", e.doctor("bucket", e.lastBucket()),
 			"The node has used a bucket. Without --bucket, it would have no backup and no tiered records.").
 			or("If you want to end the backup", e.start("bucket", "none")), nil
+	case e.needsBucket != "" && !o.Server.NoBucket:
+		return diagnosis("flags missing", e.doctor("bucket", "<new_prefix>", "former-bucket", "<backup_location>"),
+			e.needsBucket, "After a restore, the new cluster needs its own prefix, and reads from the old one."), nil
 	case e.inCluster() && o.hasFile(AuthRequiredFile) && e.m.keys.CheckStrong() != nil:
 		return diagnosis("flags missing", e.doctor("cluster-secret-file", "<file>"), e.m.keys.CheckStrong()), nil
 	case e.bucketErr != nil || e.m.bucketProblem.Load() != nil:
@@ -153,11 +156,11 @@ func (e *examination) ready(state string, details ...any) *Diagnosis {
 	if !e.inCluster() {
 		return d
 	}
-	d.Details = append(d.Details, "The directory cannot show whether the other nodes are alive. Starting is safe "+
-		"either way, because the node accepts no appends without a majority.")
+	d.Details = append(d.Details, "The directory cannot show whether the other nodes are alive, or have removed "+
+		"this one. Starting is safe either way, because the node accepts no appends without a majority.")
 	if e.role == core.RoleStandby {
 		return d.or("If the voters' site is lost for good, start the node, and then run",
-			fmt.Sprintf("zue-client cluster promote %d --nodes %s", e.m.opts.Self, e.address()))
+			e.client(fmt.Sprintf("cluster promote %d", e.m.opts.Self)))
 	}
 	const lost = "If a majority of the nodes is lost for good, run this instead, on the survivor with the most records"
 	if e.contents.hasEntries {
@@ -174,7 +177,7 @@ func (e *examination) ready(state string, details ...any) *Diagnosis {
 
 // running describes a directory that another process has locked.
 func (e *examination) running(err error) *Diagnosis {
-	return diagnosis("in use", "zue-client doctor --nodes "+e.address(), err,
+	return diagnosis("in use", e.client("doctor"), err,
 		"A server is running on this directory, or a command is rebuilding it. Ask the server, or stop it first.")
 }
 
@@ -270,8 +273,7 @@ func (e *examination) unusableBucket() *Diagnosis {
 	if atStart := e.m.bucketProblem.Load(); atStart != nil {
 		problem = cmp.Or(problem, *atStart)
 	}
-	claimBucket := "zue-client cluster claim-bucket --nodes " + e.address() +
-		" --key-file " + paste.Quote(filepath.Join(e.m.opts.Dir, AdminKeyFile))
+	claimBucket := e.client("cluster claim-bucket")
 	switch {
 	case e.usedOtherBucket():
 		return diagnosis("wrong bucket", e.doctor("bucket", e.lastBucket()), problem).
@@ -325,7 +327,7 @@ func (e *examination) bucket() string {
 	return ""
 }
 
-func (e *examination) lastBucket() string { return paste.BucketURL(e.m.lastBucket()) }
+func (e *examination) lastBucket() string { return paste.BucketURL(e.m.opts.lastBucket()) }
 
 func (e *examination) usedOtherBucket() bool {
 	return e.lastBucket() != "" && e.lastBucket() != e.bucket() && len(e.m.opts.Backup.FormerBuckets) == 0
@@ -361,6 +363,23 @@ func (e *examination) start(flags ...string) string {
 
 func (e *examination) doctor(flags ...string) string {
 	return "zue-server doctor " + e.Arguments(flags...)
+}
+
+// client returns a command of zue-client for this node, as its administrator.
+func (e *examination) client(command string) string {
+	return "zue-client " + command + " --nodes " + e.address() + e.clientTLS() +
+		" --key-file " + paste.Quote(filepath.Join(e.m.opts.Dir, AdminKeyFile))
+}
+
+// clientTLS returns the flag that zue-client needs for the server's TLS, after a space, or "".
+func (e *examination) clientTLS() string {
+	switch o := &e.m.opts; {
+	case o.TLS.CAFile != "":
+		return " --tls-ca " + paste.Quote(o.TLS.CAFile)
+	case o.TLS.CertFile != "" || o.hasFile(tlsRequiredFile):
+		return " --tls-ca <file>"
+	}
+	return ""
 }
 
 // restore returns the command that restores a backup into the directory, which must have no log.

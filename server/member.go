@@ -163,7 +163,7 @@ type optionsError struct{ error }
 func (e optionsError) Unwrap() error { return e.error }
 
 // isRehearsal reports whether the member only runs its checks for [Diagnose], and so must not write anything.
-func (m *Member) isRehearsal() bool { return m.opts.Storage.ReadOnly }
+func (o *MemberOptions) isRehearsal() bool { return o.Storage.ReadOnly }
 
 // check returns the reason why the member must not open its log, if there is one.
 func (m *Member) check() error {
@@ -172,11 +172,11 @@ func (m *Member) check() error {
 	}
 	// Finish any replacement of the log that a crash has interrupted.
 	var disk vfs.FS = vfs.OS{}
-	if m.isRehearsal() {
+	if m.opts.isRehearsal() {
 		disk = unchangedFS{}
 	}
 	switch resumed, err := rebuild.Resume(disk, m.opts.Dir); {
-	case resumed && m.isRehearsal():
+	case resumed && m.opts.isRehearsal():
 		return errUnfinishedSwap
 	case err != nil:
 		return fmt.Errorf("prepare the data directory: %w", err)

@@ -284,7 +284,7 @@ func (in *instance) pruneKeptLogs() {
 func (m *Member) checkNotReplaced(ctx context.Context, clusterID uint64) error {
 	err := claim.CheckNotReplaced(ctx, m.opts.Backup.Bucket, clusterID)
 	if replaced, ok := errors.AsType[*claim.ReplacedError](err); ok {
-		return cluster.RefuseReplaced(m.opts.Dir, m.opts.Self, replaced.Promotion, !m.isRehearsal())
+		return cluster.RefuseReplaced(m.opts.Dir, m.opts.Self, replaced.Promotion, !m.opts.isRehearsal())
 	}
 	return err
 }

@@ -164,3 +164,17 @@ func (s *Source) Importing() (names []string) {
 	}
 	return names
 }
+
+// Overruled returns what a restore from s has not carried over: the former names of the deleted topics that could still
+// have been undeleted, and whether it has suspended stored settings. The new log must have been built.
+func Overruled(s *Source) (deleted []string, hasSuspended bool) {
+	topics := s.catalog.Reader()
+	for _, t := range topics.Hidden().List("") {
+		deleted = append(deleted, t.Name)
+	}
+	for _, key := range []catalog.ConfigKey{catalog.RetentionAge, catalog.RetentionSize, catalog.OffsetsRetention} {
+		_, state := topics.Config().Stored(key)
+		hasSuspended = hasSuspended || state == catalog.Suspended
+	}
+	return deleted, hasSuspended
+}

@@ -148,6 +148,14 @@ func (r *rebuilder) restore(ctx context.Context, source, dir string, point rebui
 			"The topic %q is still being imported, and refuses other records. Continue its import, or abort it.\n",
 			topic)
 	}
+	deleted, hasSuspended := rebuild.Overruled(src)
+	if len(deleted) > 0 {
+		fmt.Fprintf(r.out, "The restore makes %s final, such as that of %s. To get a deleted topic back, "+
+			"restore with --before-deletion-of.\n", units.Count(len(deleted), "recent deletion"), deleted[0])
+	}
+	if hasSuspended {
+		fmt.Fprintln(r.out, `The cluster's retention is suspended until you confirm it: see "zue-client config list".`)
+	}
 	if !point.Time.IsZero() {
 		r.reportTime(src, point.Time)
 	}
