@@ -14,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/server"
@@ -156,7 +157,7 @@ func TestKafkaOffsetsOfVisitedGroup(t *testing.T) {
 	require.Empty(t, clocks.pass(k, 2*time.Minute))
 }
 
-// The offsets in a deleted topic expire at once, and the log has their deletion.
+// The offsets in a topic expire as soon as its deletion is final, and the log has their deletion.
 func TestKafkaOffsetsOfDeletedTopic(t *testing.T) {
 	t.Parallel()
 	n := servertest.StartCluster(t, 1).Nodes[0]
@@ -166,6 +167,9 @@ func TestKafkaOffsetsOfDeletedTopic(t *testing.T) {
 	c := kadm.NewClient(servertest.KafkaClient(t, n.Address))
 	require.NoError(t, c.CommitAllOffsets(t.Context(), "g", kadm.OffsetsList{{Topic: "other"}}.Offsets()))
 	_, err := c.DeleteTopics(t.Context(), "other")
+	require.NoError(t, err)
+	other := api.DeletedName{TopicName: api.TopicName{Topic: "other"}}
+	_, err = client.Call(t.Context(), n.AdminClient(), api.PurgeTopic, other)
 	require.NoError(t, err)
 	n.Instance().Groups.Expire()
 	n.Shutdown()
