@@ -100,17 +100,10 @@ func TestAddServerOfAnotherCluster(t *testing.T) {
 	first := c.Nodes[0]
 	stranger := servertest.NewServers(t, t.TempDir(), 1).Nodes[0]
 	stranger.Dial().Append("its own")
-	stranger.ID = 2
-	first.Add(stranger)
-	c.Eventually("an explanation", func() error {
-		for _, n := range first.Status().Cluster.Nodes {
-			if n.Node == 2 && n.LastError != "" {
-				require.Contains(t, n.LastError, "--join 2")
-				return nil
-			}
-		}
-		return errors.New("none")
-	})
+	_, err := client.Call(t.Context(), first.AdminClient(), api.AddNode,
+		api.NewNode{Node: 2, Address: stranger.Address, Leader: first.Address, Force: true})
+	require.ErrorContains(t, err, "--join 2")
+	require.Equal(t, api.RoleAlone, first.Status().Role)
 }
 
 // A removed node gets no new records, users or topics. So it sends its clients to the other nodes.

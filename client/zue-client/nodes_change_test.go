@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"fmt"
+	"io"
 	"net"
 	"os"
 	"path/filepath"
@@ -108,14 +109,44 @@ func TestAddFails(t *testing.T) {
 	got := runCommand(t.Context(), nil, "cluster", "add", "--force", "--nodes", "127.0.0.1:"+port, "2", secret,
 		"--timeout", "2s")
 	require.Equal(t, exitFailed, got.code)
-	require.Contains(t, got.stderr, "node 2 has not joined: node 1, the leader, cannot connect to it (node 2 has a cluster secret, but node 1 has none: give all nodes the same secret)")
+	require.Contains(t, got.stderr, "cannot join as node 2: node 2 has a cluster secret, but this node has none")
+	require.Equal(t, "standalone", first.Status().Role, "the node was not added")
+
+	got = runCommand(t.Context(), nil, "cluster", "add", "--force", "--nodes", "127.0.0.1:"+port, "2",
+		forwardOnce(t, second), "--timeout", "2s")
+	require.Equal(t, exitFailed, got.code)
+	require.Contains(t, got.stderr, "node 2 has not joined")
+}
+
+// forwardOnce returns an address at which only the first connection reaches target.
+func forwardOnce(t *testing.T, target string) string {
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	require.NoError(t, err)
+	server, err := net.Dial("tcp", target)
+	require.NoError(t, err)
+	t.Cleanup(func() { l.Close(); server.Close() })
+	go func() {
+		for first := true; ; first = false {
+			conn, err := l.Accept()
+			if err != nil {
+				return
+			}
+			if first {
+				go io.Copy(conn, server)
+				io.Copy(server, conn)
+			}
+			conn.Close()
+		}
+	}()
+	return l.Addr().String()
 }
 
 // The command gives up if the cluster stops while it waits for the new node.
 func TestAddGivesUpWithoutCluster(t *testing.T) {
 	t.Parallel()
 	port, first := startServer(t, "a")
-	neverJoins, _ := startNewNode(t, 2, []byte("secret")...)
+	second, _ := startNewNode(t, 2)
+	neverJoins := forwardOnce(t, second)
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	ended := make(chan result, 1)

@@ -82,7 +82,7 @@ func TestWrongUsageOfTopicCommands(t *testing.T) {
 	t.Parallel()
 	for args, want := range map[string]string{
 		"topic":                         "missing: <command>",
-		"topic drop":                    `unknown command "drop": must be accept-loss, alter, copy, create, delete, describe, list or trim`,
+		"topic drop":                    `unknown command "drop": must be accept-loss, alter, copy, create, delete, describe, list, trim or undelete`,
 		"topic create":                  "missing: <name>",
 		"topic create a b":              `too many arguments, from "b" on`,
 		"topic create a --stdin":        "--stdin replaces <name>: omit it",

@@ -59,8 +59,8 @@ func TimeFlag(t *time.Time) pflag.Value {
 var respellers = map[string]func(string) (string, error){
 	"int": respell(units.ParseInteger[int]), "int32": respell(units.ParseInteger[int32]),
 	"int64": respell(units.ParseInteger[int64]), "uint16": respell(units.ParseInteger[uint16]),
-	"uint64": respell(units.ParseInteger[uint64]), "duration": respell(units.ParseDuration),
-	"intSlice": respellList, "int32Slice": respellList,
+	"uint32": respell(units.ParseInteger[uint32]), "uint64": respell(units.ParseInteger[uint64]),
+	"duration": respell(units.ParseDuration), "intSlice": respellList, "int32Slice": respellList,
 	"float64": func(text string) (string, error) {
 		if n, err := units.ParseInteger[int64](text); err == nil {
 			return fmt.Sprint(n), nil

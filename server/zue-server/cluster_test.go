@@ -100,10 +100,10 @@ func TestFlagsOutOfRange(t *testing.T) {
 		"--max-connections=-1", "--max-memory=1MiB"}
 	require.Equal(t, `zue-server: --segment-size 1KiB: must be between 16KiB and 1GiB
 --index-interval 12: must be between 64 and 1048576
---retention-age 1ns: must be at least 1ms, or 0 for never
---segment-age 1ns: must be at least 1ms
 --max-connections -1: must be at least 1
---max-memory 1MiB: must be between 64MiB and 1TiB`, refused(t, exitUsage, args...))
+--max-memory 1MiB: must be between 64MiB and 1TiB
+--retention-age 1ns: must be at least 1ms, or 0 for never
+--segment-age 1ns: must be at least 1ms`, refused(t, exitUsage, args...))
 	for _, flag := range []string{"--retention-age", "--scrub-interval"} {
 		require.Contains(t, refused(t, exitUsage, args[0], args[1], flag+"=-1s"), flag+" -1s: must be a duration")
 	}

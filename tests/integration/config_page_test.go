@@ -51,7 +51,8 @@ func TestConfigurationAsCodeGuide(t *testing.T) {
 		}
 	}
 	sh.run(0, "zue-client config apply cluster.yaml payments.yaml")
-	sh.run(0, "zue-client config apply cluster.yaml payments.yaml --dry-run --fail-on-drift")
+	require.Contains(t, sh.run(1, "zue-client config apply cluster.yaml payments.yaml --dry-run --fail-on-drift"),
+		"beginning with user admin\nno changes\n", "the files have everything but the first user")
 	require.Equal(t, "no changes\n", sh.run(0, "zue-client config export | zue-client config apply --prune -"))
 	require.Contains(t, sh.run(0, "zue-client config schema"), `"password_env"`)
 }

@@ -214,7 +214,7 @@ func TestRestoreOfDeletedTopicWithAborts(t *testing.T) {
 	cl := c.dial()
 	point, err := cl.Log().EndOffset(t.Context())
 	require.NoError(t, err)
-	require.NoError(t, cl.DeleteTopics(t.Context(), "orders"))
+	require.NoError(t, client.PurgeTopics(t.Context(), cl, "orders"))
 	n.Stop()
 	old := n.Dir + ".old"
 	require.NoError(t, os.Rename(n.Dir, old))

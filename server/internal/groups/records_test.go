@@ -66,6 +66,7 @@ func decodeHex(t testing.TB, texts [3]string) batch.Record {
 func newMachine() *Machine {
 	return New(Config{
 		Members: limit.NewQuota(1<<20, new(limit.Counter)), Offsets: limit.NewQuota(1<<20, new(limit.Counter)),
+		Retention: func() (time.Duration, bool) { return 0, false },
 	})
 }
 

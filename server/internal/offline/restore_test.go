@@ -60,7 +60,7 @@ func eraseFirstSegment(t *testing.T, dir string) {
 func TestRestoreOfErasedTopicNeedsConsent(t *testing.T) {
 	t.Parallel()
 	s, dir, _ := paymentsWithRecentRecords(t)
-	require.NoError(t, s.DeleteTopics(t.Context(), "payments"))
+	require.NoError(t, client.PurgeTopics(t.Context(), s.Client, "payments"))
 	s.stop()
 	const deletion = "--before-deletion-of=payments"
 	require.Contains(t, succeeds(t, "restore", dir, t.TempDir(), deletion), "which has 110 records")

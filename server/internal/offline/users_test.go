@@ -173,7 +173,7 @@ func newRevocations(t *testing.T) *revocations {
 	s.upload("before the deletion")
 	h.older = s.users()
 	h.beforeDeletion, _ = s.backUp(h.backups)
-	require.NoError(t, s.DeleteTopics(ctx, "orders"))
+	require.NoError(t, client.PurgeTopics(ctx, s.Client, "orders"))
 	s.upload("after the deletion")
 	require.NoError(t, s.RevokeToken(ctx, "root", token))
 	require.NoError(t, s.DeleteUser(ctx, "leaver"))

@@ -527,6 +527,8 @@ func TestBundlesAreDeleted(t *testing.T) {
 	require.NoError(t, err)
 	kept := slices.DeleteFunc(c.bundles(), func(path string) bool { return path == deleted })
 	require.NoError(t, admin.DeleteTopics(t.Context(), "orders"))
+	_, err = client.Call(t.Context(), admin, api.PurgeTopic, api.DeletedName{TopicName: api.TopicName{Topic: "orders"}})
+	require.NoError(t, err)
 	c.Eventually("the deletion", func() error { return servertest.ErrorUnless(slices.Equal(kept, c.bundles())) })
 
 	require.Equal(t, []string{"kept"}, c.follower.Values("kept"))

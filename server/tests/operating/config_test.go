@@ -108,6 +108,7 @@ func TestDeletingNeedsConsent(t *testing.T) {
 		require.Equal(t, []uint64{1, 1}, []uint64{records("orders"), records("kept")})
 
 		b.ResetGroup("g", "kept", "end")
+		time.Sleep(30 * time.Second)
 		b.Want(http.StatusUnprocessableEntity, "PATCH /v1/config", `{"settings":{"offsets-retention":"10s"}}`)
 		b.Want(http.StatusOK, "PATCH /v1/config", `{"settings":{"offsets-retention":"10s"},"allow_deletion":true}`)
 		time.Sleep(30 * time.Second)

@@ -283,6 +283,7 @@ var internalRows = []matrixRow{
 	row("bucket.probe", "role zue-admin", `{}`),
 	row("bucket.report", "role zue-admin", `{"node":9,"lost":false}`),
 	row("bundles.unreadable", "role zue-admin", `[]`),
+	row("node.slow-requests", "role zue-monitor", `{}`).or("describe $cluster"),
 	row("config.flag", "role zue-admin", `"max-downtime"`),
 	row("cluster.quorum", "describe $cluster", `{}`),
 	row("group.configured", "describe-configs $cluster", `{}`),

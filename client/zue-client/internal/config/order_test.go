@@ -99,7 +99,7 @@ func readable(t *testing.T, c *cluster) (pairs []string) {
 // round, the apply is interrupted after each request, and a new one continues.
 func TestInterruptionsOpenNoAccess(t *testing.T) {
 	f := start(t)
-	c := &cluster{ctx: t.Context(), client: f.dial("root"), timeout: time.Minute}
+	c := &cluster{ctx: t.Context(), client: f.dial("root"), timeout: time.Minute, warn: t.Logf}
 	require.NoError(t, c.prepare())
 	r := rand.New(rand.NewPCG(1, 2))
 	states := must(parse("f.yaml", []byte(delicateStates)))
