@@ -6,6 +6,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 	"github.com/zue-log/zue/storage/executor"
@@ -15,7 +16,10 @@ import (
 // The others do not wait for a node that was away for too long. When it is back and copies the log, perhaps from the
 // beginning, they must wait. Otherwise they clean what it is still missing, and it starts again.
 func TestAway(t *testing.T) {
-	c := &Core{cfg: Config{AwayTicks: 100}, membership: membership{peers: map[PeerID]*peer{}}}
+	c := &Core{
+		cfg: Config{AwayTicks: 100}, membership: membership{peers: map[PeerID]*peer{}},
+		catalog: catalog.New(0, catalog.DefaultPolicy),
+	}
 	const id, match = PeerID(2), 50
 	p := c.membership.peer(id)
 	p.report.LastIndex = match

@@ -273,3 +273,41 @@ func TestManyPartitions(t *testing.T) {
 		n.measureCopies()
 	}
 }
+
+// TestLargeApply times an apply of 10,000 topics and 10,000 ACLs to three nodes, and an undelete among those topics.
+func TestLargeApply(t *testing.T) {
+	harness.SkipUnlessMeasuring(t)
+	sh := newShell(t)
+	ports := harness.FreePorts(t, 3)
+	nodes := fmt.Sprintf("127.0.0.1:%d,127.0.0.1:%d,127.0.0.1:%d", ports[0], ports[1], ports[2])
+	sh.run(0, `umask 077; echo 0123456789abcdef0123456789abcdef >secret; echo long password >admin.password
+{
+	echo 'scope: ["t*"]'; echo topics:; seq -f '- {name: t%g, settings: {retention.ms: 1d}}' 10000
+	echo users:
+	for u in $(seq 0 99); do
+		printf -- '- name: team%s\n  acls:\n' $u
+		seq -f '  - {permission: read, on: t%g}' $((u * 100 + 1)) $((u * 100 + 100))
+	done
+} >all.yaml`)
+	for id := 1; id <= 3; id++ {
+		sh.serve(fmt.Sprintf("zue-server --peers %s --node-id %d --data-dir data%[2]d --cluster-secret-file secret "+
+			"--admin-password-file admin.password", nodes, id), "msg=listening")
+	}
+	sh.env = []string{"ZUE_NODES=" + nodes, "ZUE_USER=admin", "ZUE_PASSWORD_FILE=admin.password"}
+	awaitFirstUser(sh)
+	for _, c := range []struct {
+		command, want string
+		limit         time.Duration
+	}{
+		{"config apply all.yaml", "made 20100 changes", 10 * time.Second},
+		{"config apply all.yaml", "no changes", 10 * time.Second},
+		{"topic delete t5 --yes", "deleted topic t5", time.Second},
+		{"topic undelete t5", "undeleted topic t5", time.Second},
+	} {
+		began := time.Now()
+		require.Contains(t, sh.run(0, "zue-client "+c.command+" | tail -n 1"), c.want)
+		took := time.Since(began)
+		t.Logf("%s: %s", c.command, took)
+		require.Less(t, took, c.limit)
+	}
+}

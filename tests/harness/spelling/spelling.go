@@ -78,7 +78,7 @@ func (k Kind) Check(t *testing.T, place, want string, try func(text string) (str
 // type of flag that has no grammar yet.
 func OfFlag(t *testing.T, f *pflag.Flag) (k Kind, want string) {
 	switch f.Value.Type() {
-	case "int", "int32", "int64", "uint16", "uint64":
+	case "int", "int32", "int64", "uint16", "uint32", "uint64":
 		return Integer, "1500"
 	case "float64":
 		return Kind{Same: Integer.Same}, "1500"

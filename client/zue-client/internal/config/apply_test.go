@@ -16,7 +16,6 @@ import (
 	"github.com/zue-log/zue/client/zue-client/internal/cli"
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/server/zuetest"
-	"github.com/zue-log/zue/tests/harness"
 )
 
 const password = "a password"
@@ -332,21 +331,6 @@ func large(n int) string {
 		fmt.Fprintf(&text, "      - {permission: read, on: t%d}\n", i)
 	}
 	return text.String()
-}
-
-func TestLargeApply(t *testing.T) {
-	harness.SkipUnlessMeasuring(t)
-	f := start(t, zuetest.Nodes(3))
-	for _, c := range []struct{ name, text, want string }{
-		{"first apply", large(10_000), "made 20100 changes\n"},
-		{"second apply", large(10_000), noChanges},
-		{"prune", "scope: [t*]\ntopics:\nusers:", "made 10100 changes\n"},
-	} {
-		began := time.Now()
-		require.True(t, strings.HasSuffix(f.apply("root", c.text, "--prune", "--allow-deletion"), c.want))
-		t.Logf("%s: %s", c.name, time.Since(began))
-		assert.Less(t, time.Since(began), 10*time.Second)
-	}
 }
 
 // The dry run of a later request must know the users that an earlier one adds.
