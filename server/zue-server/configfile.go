@@ -150,7 +150,7 @@ func (c *configFile) values(flag *pflag.Flag, node *yaml.Node) (values []string,
 		case n.Tag == "!!null":
 			return nil, errors.New("has no value: give it one, or remove the line")
 		case !strings.HasPrefix(n.Tag, "!!"):
-			return nil, fmt.Errorf("the tag %s is not supported: put quotes around a value that begins with !", n.Tag)
+			return nil, fmt.Errorf("the tag %s is not supported: a value that begins with ! needs quotes", n.Tag)
 		}
 		values = append(values, n.Value)
 	}

@@ -55,15 +55,16 @@ type Timer struct {
 
 // request is the part of a [Timer] that begins anew with each request. Its instants are readings of [Log.now].
 type request struct {
-	began, phaseBegan time.Duration
-	spent             [Idle + 1]time.Duration
-	allowance         time.Duration
-	topic, group      string
-	partition         uint32 // stands for the topic, if hasPartition is set
-	others            uint16 // further requests that share this one's time
-	phase             Phase
-
+	// Every request needs these fields, so they share a cache line with those of the timer.
 	running, hasType, hasPartition bool
+	phase                          Phase
+	began, phaseBegan              time.Duration
+
+	spent        [Idle + 1]time.Duration
+	allowance    time.Duration
+	topic, group string
+	partition    uint32 // stands for the topic, if hasPartition is set
+	others       uint16 // further requests that share this one's time
 }
 
 // SetSender makes t time the requests of a client for a log. With a nil log, t does nothing.
@@ -140,15 +141,22 @@ type Wait struct {
 
 // Begin enters a phase until [Wait.End], or else until the end of the request. Phases may be nested.
 func (t *Timer) Begin(p Phase) Wait {
+	if !t.running {
+		return Wait{}
+	}
 	w := Wait{t, t.phase}
-	if t.running && p != t.phase {
+	if p != t.phase {
 		t.switchAt(t.log.now(), p)
 	}
 	return w
 }
 
 // End returns to the phase from before the wait.
-func (w Wait) End() { w.timer.Begin(w.before) }
+func (w Wait) End() {
+	if w.timer != nil {
+		w.timer.Begin(w.before)
+	}
+}
 
 // BeginSoonAfter is like Begin, for a request that has done little since the last reading of the clock. It saves
 // another reading, and counts that little for p.
