@@ -58,6 +58,7 @@ func (g *generator) writeCluster() {
 	c.writeUsers()
 	c.writeRecords(contents, changes)
 	c.writeSettings()
+	c.writeUndone("early", "max-downtime", "2d")
 	c.writeImports()
 	c.writeSchemas()
 	c.writeGroups()
@@ -248,6 +249,8 @@ func (c *cluster) writeAfterCheckpoint() {
 	c.do("DELETE /v1/topics/mistake", nil)
 	c.expect(contents, step{Request: "GET /v1/topics/mistake", Status: 404})
 
+	c.writeUndone("late", "slow-request-threshold", "2s")
+
 	c.createTopic("recent", 1, nil)
 	c.do("PATCH /v1/topics/recent", object{"partitions": 2, "settings": object{"max.message.bytes": "5000"}})
 	records := c.append("recent", 1, "trimmed", "kept")
@@ -270,6 +273,24 @@ func (c *cluster) writeAfterCheckpoint() {
 		Request:  "GET /v1/topics/only-aborted",
 		Response: object{"partitions": list{object{"log_start_offset": 1, "end_offset": 1}}},
 	})
+}
+
+// writeUndone stores a setting of the cluster. It also deletes a topic, brings it back under another name, and protects
+// it.
+func (c *cluster) writeUndone(topic, setting, value string) {
+	c.do("PATCH /v1/config", object{"settings": object{setting: value}})
+	c.expect(contents, step{
+		Request: "PATCH /v1/config", Body: object{"settings": object{setting: nil}, "dry_run": true},
+		Response: object{"changes": list{object{"name": setting, "from": value}}},
+	})
+
+	undeleted := topic + "-undeleted"
+	c.createTopic(topic, 1, nil)
+	records := c.append(topic, 0, "deleted and undeleted")
+	c.do("DELETE /v1/topics/"+topic, nil)
+	c.do("POST /v1/deleted-topics/"+topic+"/undelete", object{"as": undeleted})
+	c.do("PATCH /v1/topics/"+undeleted, object{"settings": object{"deletion.protection": "true"}})
+	c.expect(contents, readAll(undeleted, 0, records...), step{Request: "DELETE /v1/topics/" + undeleted, Status: 422})
 }
 
 // backUp runs "zue-client backup".
