@@ -80,7 +80,7 @@ include-path-regex = "^/v1/(partitions|topic-changes|quotas)$" # the longest lis
 checks.positive_data_acceptance.expected-statuses = ["2xx", "404", "409", "413", "422", "503", "504"]
 checks.negative_data_rejection.expected-statuses = ["400", "404", "405", "409", "413", "415", "422", "503", "504"]
 [[operations]]
-include-path-regex = "^/v1/acls" # both reasons apply
+include-path-regex = "^/v1/(acls|user-changes)" # both reasons apply
 checks.positive_data_acceptance.expected-statuses = ["2xx", "401", "404", "409", "413", "422", "503", "504"]
 checks.negative_data_rejection.expected-statuses = ["400", "404", "405", "409", "413", "415", "422", "503", "504"]
 [[operations]]
