@@ -181,6 +181,13 @@ func (s *terminal) configs() {
 	s.expect("configs $ --describe --broker 2 --all", "^ node.id=2 ", "^ num.partitions=1 ")
 	s.expect("configs $ --describe --entity-type brokers", "^Dynamic configs for broker 3")
 	s.expect("configs $ --describe --entity-type clients", `\A\z`)
+
+	const cluster = "configs $ --entity-type brokers --entity-default "
+	s.expect(cluster+"--alter --add-config log.retention.ms=604800000", "^Completed updating")
+	s.expect(cluster+"--describe", "^ log.retention.ms=604800000 .*DYNAMIC_DEFAULT_BROKER_CONFIG")
+	s.expect("configs $ --describe --topic settings --all", "^ retention.ms=604800000 ")
+	s.expect(cluster+"--alter --delete-config log.retention.ms", "^Completed updating")
+	s.expect("configs $ --describe --topic settings --all", "^ retention.ms=-1 ")
 }
 
 func (s *terminal) records() {
