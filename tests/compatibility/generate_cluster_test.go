@@ -58,7 +58,8 @@ func (g *generator) writeCluster() {
 	c.writeUsers()
 	c.writeRecords(contents, changes)
 	c.writeSettings()
-	c.writeUndone("early", "max-downtime", "2d")
+	c.writeClusterSetting("max-downtime", "2d")
+	c.writeUndeletedTopic("early")
 	c.writeImports()
 	c.writeSchemas()
 	c.writeGroups()
@@ -249,7 +250,8 @@ func (c *cluster) writeAfterCheckpoint() {
 	c.do("DELETE /v1/topics/mistake", nil)
 	c.expect(contents, step{Request: "GET /v1/topics/mistake", Status: 404})
 
-	c.writeUndone("late", "slow-request-threshold", "2s")
+	c.writeClusterSetting("slow-request-threshold", "2s")
+	c.writeUndeletedTopic("late")
 
 	c.createTopic("recent", 1, nil)
 	c.do("PATCH /v1/topics/recent", object{"partitions": 2, "settings": object{"max.message.bytes": "5000"}})
@@ -275,15 +277,17 @@ func (c *cluster) writeAfterCheckpoint() {
 	})
 }
 
-// writeUndone stores a setting of the cluster. It also deletes a topic, brings it back under another name, and protects
-// it.
-func (c *cluster) writeUndone(topic, setting, value string) {
+// writeClusterSetting stores a setting of the cluster. A dry run of its removal shows the stored value.
+func (c *cluster) writeClusterSetting(setting, value string) {
 	c.do("PATCH /v1/config", object{"settings": object{setting: value}})
 	c.expect(contents, step{
 		Request: "PATCH /v1/config", Body: object{"settings": object{setting: nil}, "dry_run": true},
 		Response: object{"changes": list{object{"name": setting, "from": value}}},
 	})
+}
 
+// writeUndeletedTopic deletes a new topic, undeletes it under another name, and protects it against deletion.
+func (c *cluster) writeUndeletedTopic(topic string) {
 	undeleted := topic + "-undeleted"
 	c.createTopic(topic, 1, nil)
 	records := c.append(topic, 0, "deleted and undeleted")
