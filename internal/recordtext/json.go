@@ -73,8 +73,13 @@ func AppendMembers(dst []byte, r *Record, values ValueFormat, spill Spill) []byt
 	if r.DecodedValue != nil {
 		dst = r.DecodedValue.appendMembers(dst, "value", spill)
 	}
-	dst = append(dst, `,"headers":[`...)
-	for i, h := range r.Headers {
+	return AppendHeaders(append(dst, `,"headers":`...), r.Headers, spill)
+}
+
+// AppendHeaders appends headers as a JSON array. spill may be nil.
+func AppendHeaders(dst []byte, headers []batch.RecordHeader, spill Spill) []byte {
+	dst = append(dst, '[')
+	for i, h := range headers {
 		if i > 0 {
 			dst = append(dst, ',')
 		}

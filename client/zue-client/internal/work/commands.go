@@ -1,7 +1,9 @@
-// Package work implements "zue-client work", which runs a program for each record of a work queue.
+// Package work implements "zue-client work", which runs a program or calls a webhook for each record of a work
+// queue.
 //
 // A work queue is a share group (KIP-932), and a job is one delivery of a record. The worker receives jobs through the
-// HTTP API, renews their locks while the program runs, and acknowledges each one according to the program's exit code.
+// HTTP API, renews their locks while the program runs, and acknowledges each one according to the program's exit code
+// or the status of the webhook's response.
 package work
 
 import (

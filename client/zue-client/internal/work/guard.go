@@ -19,7 +19,7 @@ const (
 // failureGuard decides whether jobs fail because they are bad, or because the worker's command is broken. A bad job
 // fails while others succeed, and should reach the share group's delivery limit. A broken command, such as one whose
 // database is down, fails for all jobs, and must not use up their delivery attempts.
-// Its methods may be called concurrently.
+// The guard treats a webhook like a command. Its methods may be called concurrently.
 type failureGuard struct {
 	mu            sync.Mutex
 	worked        bool // the command has accepted or rejected a job
@@ -28,6 +28,8 @@ type failureGuard struct {
 	// spared holds the jobs whose first failure did not count towards their delivery limit. They come back with a
 	// delivery count of 1, and must not be mistaken for new jobs.
 	spared map[string]bool
+	// pausedUntil is when an overloaded webhook is ready for new jobs again.
+	pausedUntil time.Time
 }
 
 // failureStreak describes the consecutive failures of the command that "zue-client work" runs for each job. It is used
@@ -40,6 +42,7 @@ type failureStreak struct {
 	// bad jobs are left when a queue runs empty.
 	newJobs           int
 	firstAt, latestAt time.Time // the times of the first and the latest failure
+	outage            bool      // the latest failure is known not to be the job's fault
 }
 
 // succeed records that the command has accepted or rejected a job, which ends any streak of failures.
@@ -100,9 +103,28 @@ func (g *failureGuard) throttles() bool {
 	return g.streak.outlasts(anyDuration)
 }
 
-// blamesCommand reports whether the failures suggest a broken command instead of bad jobs: the command has either never
-// worked, or has failed for several new jobs in a row.
-func (s failureStreak) blamesCommand() bool { return s.neverWorked || s.newJobs >= longStreak }
+// pauseFor keeps the worker from taking new jobs for d. The pause is limited, because the response that asks for it may
+// concern only one job.
+func (g *failureGuard) pauseFor(d time.Duration) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if until := time.Now().Add(min(d, maxProbeDelay)); until.After(g.pausedUntil) {
+		g.pausedUntil = until
+	}
+}
+
+// remainingPause returns for how long the worker should take no new jobs. It is not positive if there is no pause.
+func (g *failureGuard) remainingPause() time.Duration {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return time.Until(g.pausedUntil)
+}
+
+// blamesCommand reports whether the failures suggest a broken command instead of bad jobs: the command is known to be
+// down, has never worked, or has failed for several new jobs in a row.
+func (s failureStreak) blamesCommand() bool {
+	return s.outage || s.neverWorked || s.newJobs >= longStreak
+}
 
 // outlasts reports whether the command seems to be broken, and has failed at least longStreak times in a row over a
 // period of at least d.
@@ -120,7 +142,7 @@ func (s failureStreak) lasts(d time.Duration) bool {
 // only occasionally sees the usual delivery counts. Without a limit, all failures count, so that the server can report
 // the jobs that keep failing.
 func (s failureStreak) spares(j *job) bool {
-	return !j.unlimited && s.blamesCommand() && (j.lastAttempt || s.failures > longStreak)
+	return !j.unlimited && s.blamesCommand() && (s.outage || j.lastAttempt || s.failures > longStreak)
 }
 
 // delay returns how long to postpone a job while the command seems to be broken. The delay grows with the duration of

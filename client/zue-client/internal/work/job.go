@@ -1,37 +1,48 @@
 package work
 
 import (
-	"bytes"
 	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"maps"
 	"net/http"
-	"os"
-	"os/exec"
-	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
-	"syscall"
 	"time"
+	"unicode/utf8"
 
 	"github.com/zue-log/zue/client/zue-client/internal/cli"
 	"github.com/zue-log/zue/internal/recordtext"
 	"github.com/zue-log/zue/internal/units"
 )
 
-const (
-	// exitReject is the exit code with which a command rejects its job for good. It is EX_DATAERR of sysexits.h.
-	exitReject = 65
-	// A shell exits with these codes if it cannot run or find a program.
-	exitCannotRun, exitNotFound = 126, 127
-	// maxOutputBytes limits the output of a command with --output. An acknowledgement cannot append more.
-	maxOutputBytes = 5 << 20
-	// maxKeyBytes limits the record keys that are passed in $ZUE_KEY, because Linux refuses to start a command with an
-	// environment variable of 128 KiB.
-	maxKeyBytes = 64 << 10
+// maxOutputBytes limits the output of a job with --output. An acknowledgement cannot append more.
+const maxOutputBytes = 5 << 20
+
+// handler does the work of a job: it runs a command or calls a webhook. Its methods may be called concurrently.
+type handler interface {
+	// handle returns nil if the job is done, and writes the job's result to output, unless output is nil. An error is
+	// an ordinary failure, unless it has one of the types below.
+	handle(j *job, output io.Writer) error
+	// name returns "the command" or "the webhook".
+	name() string
+	// howToReject completes the advice "make it reject bad jobs with".
+	howToReject() string
+}
+
+type (
+	// rejectionError says that the handler has rejected its job for good.
+	rejectionError struct{ error }
+	// permanentError marks a job failure that waiting will not fix, such as a missing program or too much output.
+	permanentError struct{ error }
+	// outageError marks a failure for which the job is not to blame, such as a webhook that is down.
+	outageError struct{ error }
+	// fatalError says that the handler cannot run any job, so that the worker must stop.
+	fatalError struct{ error }
 )
 
 // job is one delivery of a record from a share group to this worker.
@@ -43,56 +54,96 @@ type job struct {
 	unlimited    bool          // the group has no delivery limit
 	lockDuration time.Duration // how long the record stays locked without a renewal
 	backoff      time.Duration // the group's delay after a first failure
+	retryAfter   time.Duration // the delay that the handler has asked for, or 0
+
+	recordJSON json.RawMessage // the record as the server has sent it
 }
 
 func (j *job) String() string {
 	return fmt.Sprintf("offset %d of %s/%d", j.Offset, j.Topic, j.Partition)
 }
 
-// run runs the command for a job, and acknowledges the job according to the exit code. It returns an error, which stops
-// the worker, only if later jobs would probably fail in the same way. Canceling ctx does not interrupt the command, but
+// run gives a job to the handler, and acknowledges the job according to the result. It returns an error, which stops
+// the worker, only if later jobs would probably fail in the same way. Canceling ctx does not interrupt the handler, but
 // limits the retries of the acknowledgement.
 func (w *queueWorker) run(ctx context.Context, j *job) error {
-	var output limitedBuffer
-	cmd := exec.Command(w.command[0], w.command[1:]...)
-	cmd.Stdin = bytes.NewReader(j.Value)
-	cmd.Stdout, cmd.Stderr = w.app.Stdout, w.app.Stderr
-	cmd.Env = w.environment(j)
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // a terminal sends Ctrl-C to the whole process group
-	if w.output != "" {
-		cmd.Stdout = &output
-	}
-	if err := cmd.Start(); err != nil {
-		return w.abandon(ctx, j, fmt.Errorf("start the command: %w", err))
-	}
 	renewing, stopRenewing := context.WithCancel(context.WithoutCancel(ctx))
 	var renewer sync.WaitGroup
-	var exited atomic.Bool
+	var handled atomic.Bool
 	// Renew the record's lock until the acknowledgement is sent, which can take long if the server's disk is full.
-	renewer.Go(func() { w.renew(renewing, j, &exited) })
+	renewer.Go(func() { w.renew(renewing, j, &handled) })
 	defer renewer.Wait()
 	defer stopRenewing()
-	err := cmd.Wait()
-	exited.Store(true)
+	output, err := w.handle(j)
+	handled.Store(true)
 
-	switch code := cmd.ProcessState.ExitCode(); {
-	case code == exitReject:
-		w.guard.succeed() // a deliberate rejection shows that the command works
+	switch {
+	case err == nil:
+		return w.accept(ctx, j, output)
+	case errors.As(err, new(fatalError)):
+		return w.abandon(ctx, j, err)
+	case errors.As(err, new(rejectionError)):
+		w.guard.succeed() // a deliberate rejection shows that the handler works
 		w.app.Warn("%v: %v: rejecting the record", j, err)
 		return w.acknowledge(ctx, j, "reject", nil)
-	case code == exitCannotRun || code == exitNotFound:
-		return w.handleFailure(ctx, j, permanentError{err})
-	case err != nil:
-		return w.handleFailure(ctx, j, err)
-	case output.exceeded:
-		tooLong := fmt.Errorf("the command's output must be at most %s", units.ExactSize(maxOutputBytes))
-		return w.handleFailure(ctx, j, permanentError{tooLong})
 	}
-	return w.accept(ctx, j, output.bytes)
+	return w.handleFailure(ctx, j, err)
 }
 
-// permanentError marks a job failure that waiting will not fix, such as a missing program or too much output.
-type permanentError struct{ error }
+// handle gives a job to the handler, and returns the output that belongs in the --output topic.
+func (w *queueWorker) handle(j *job) ([]byte, error) {
+	if w.decode {
+		if err := j.decode(); err != nil {
+			return nil, err
+		}
+	}
+	if w.output == "" {
+		return nil, w.handler.handle(j, nil)
+	}
+	var output limitedBuffer
+	if err := w.handler.handle(j, &output); err != nil {
+		return nil, err
+	}
+	if output.exceeded {
+		tooLong := fmt.Errorf("%s's output must be at most %s", w.handler.name(), units.ExactSize(maxOutputBytes))
+		return nil, permanentError{tooLong}
+	}
+	return output.bytes, nil
+}
+
+// decode takes the JSON of the key and the value from the server's response. It fails unless the value is null or is
+// available as JSON. A key that does not match a schema stays as it is, because binary keys, such as integers, often
+// look like the wire format.
+func (j *job) decode() error {
+	var members struct {
+		Key        json.RawMessage `json:"key_decoded"`
+		KeyError   string          `json:"key_decode_error"`
+		Value      json.RawMessage `json:"value_decoded"`
+		ValueError string          `json:"value_decode_error"`
+		SchemaID   int32           `json:"value_schema_id"`
+		Message    string          `json:"value_message"`
+	}
+	if err := json.Unmarshal(j.recordJSON, &members); err != nil {
+		return fmt.Errorf("parse a record in the server's response: %w", err)
+	}
+	for _, reason := range []string{members.KeyError, members.ValueError} {
+		if strings.HasPrefix(reason, "temporary failure") {
+			return outageError{fmt.Errorf("decode the record: %s", reason)}
+		}
+	}
+	switch {
+	case members.ValueError != "":
+		return fmt.Errorf("decode the value: %s", cli.Printable(members.ValueError))
+	case members.Value != nil:
+		j.DecodedValue = &recordtext.Decoded{SchemaID: members.SchemaID, JSON: members.Value, Message: members.Message}
+	case j.Value != nil && !(json.Valid(j.Value) && utf8.Valid(j.Value)):
+		return errors.New("decode the value: it has no known schema, and is not JSON")
+	}
+	if members.Key != nil {
+		j.DecodedKey = &recordtext.Decoded{JSON: members.Key}
+	}
+	return nil
+}
 
 // accept acknowledges a job as done. If output is not empty, the same request appends it to the --output topic.
 func (w *queueWorker) accept(ctx context.Context, j *job, output []byte) error {
@@ -102,7 +153,7 @@ func (w *queueWorker) accept(ctx context.Context, j *job, output []byte) error {
 	}
 	err := w.acknowledge(ctx, j, "accept", more)
 	if err == nil {
-		w.guard.succeed() // the command works, so forget its earlier failures
+		w.guard.succeed() // the handler works, so forget its earlier failures
 		return nil
 	}
 	refusal, refused := errors.AsType[*httpError](err)
@@ -118,35 +169,41 @@ func (w *queueWorker) accept(ctx context.Context, j *job, output []byte) error {
 }
 
 // handleFailure returns a failed job to the queue. The failure uses up one of the job's delivery attempts, unless the
-// command seems to be broken or the worker is stopping. An error means that the worker should stop.
+// handler seems to be broken or the worker is stopping. An error means that the worker should stop.
 func (w *queueWorker) handleFailure(ctx context.Context, j *job, cause error) error {
 	if ctx.Err() != nil { // systemd, for example, sends its signal to the commands, too
 		w.app.Warn("%v: %v while work stops: this delivery does not count", j, cause)
 		return w.postpone(ctx, j, 0)
 	}
-	// The streak of consecutive failures shows whether the command is broken.
+	// The streak of consecutive failures shows whether the handler is broken.
 	streak := w.guard.fail(time.Now(), j)
+	streak.outage = errors.As(cause, new(outageError))
 	keepsFailing := j.unlimited && j.deliveries > longStreak && streak.lasts(w.giveUpAfter)
 	if w.countAll {
 		streak = failureStreak{}
 	}
+	name := w.handler.name()
 	switch {
 	case streak.neverWorked && errors.As(cause, new(permanentError)):
-		// The command has never handled a job, and waiting will not help, as with a missing program.
-		return w.abandon(ctx, j, fmt.Errorf("%v: %v; the jobs remain in the queue: fix the command", j, cause))
+		// The handler has never handled a job, and waiting will not help, as with a missing program.
+		return w.abandon(ctx, j, fmt.Errorf("%v: %v; the jobs remain in the queue: fix %s", j, cause, name))
 	case w.untilEmpty && j.unlimited && (keepsFailing || streak.outlasts(w.giveUpAfter)):
-		return w.abandon(ctx, j, fmt.Errorf("the command keeps failing, last with %v; the jobs remain in the queue: %s",
-			cause, adviceWithoutLimit))
+		return w.abandon(ctx, j, fmt.Errorf("%s keeps failing, last with %v; the jobs remain in the queue: %s",
+			name, cause, w.adviceWithoutLimit()))
 	case w.untilEmpty && streak.outlasts(w.giveUpAfter):
 		remain := "the jobs remain in the queue"
 		if !streak.neverWorked { // the first failures of the streak have counted
 			remain += `, except those that "zue-client group failed" lists`
 		}
-		return w.abandon(ctx, j, fmt.Errorf("the command has failed %s in a row, last with %v; %s: "+
-			"fix the command, or add --count-all-failures if the jobs are at fault",
-			units.Count(streak.failures, "time"), cause, remain))
+		return w.abandon(ctx, j, fmt.Errorf("%s has failed %s in a row, last with %v; %s: "+
+			"fix %s, or add --count-all-failures if the jobs are at fault",
+			name, units.Count(streak.failures, "time"), cause, remain, name))
 	case streak.spares(j):
-		w.app.Warn("%v: %v: the command may be broken, so this delivery does not count", j, cause)
+		reason := name + " may be broken"
+		if streak.outage {
+			reason = "the job is not to blame"
+		}
+		w.app.Warn("%v: %v: %s, so this delivery does not count", j, cause, reason)
 		return w.postpone(ctx, j, max(j.backoff, streak.delay()))
 	case j.lastAttempt:
 		w.app.Warn(`%v: %v in delivery %d, the last one: the record is dropped or becomes a dead letter; `+
@@ -155,12 +212,25 @@ func (w *queueWorker) handleFailure(ctx context.Context, j *job, cause error) er
 	default:
 		w.app.Warn("%v: %v in delivery %d: releasing the record", j, cause, j.deliveries)
 	}
+	if j.retryAfter > 0 {
+		return w.acknowledge(ctx, j, "release", delayField(j.retryAfter))
+	}
 	return w.acknowledge(ctx, j, "release", nil)
+}
+
+// adviceWithoutLimit says what to do about jobs that keep failing in a group without a delivery limit.
+func (w *queueWorker) adviceWithoutLimit() string {
+	return fmt.Sprintf("fix %s, or make it reject bad jobs with %s", w.handler.name(), w.handler.howToReject())
+}
+
+// delayField returns the member of an acknowledgement that replaces the group's backoff.
+func delayField(delay time.Duration) map[string]any {
+	return map[string]any{"delay": fmt.Sprint(delay.Milliseconds(), "ms")}
 }
 
 // postpone returns a job to the queue for redelivery after delay, without using up one of its delivery attempts.
 func (w *queueWorker) postpone(ctx context.Context, j *job, delay time.Duration) error {
-	return w.acknowledge(ctx, j, "postpone", map[string]any{"delay": fmt.Sprint(delay.Milliseconds(), "ms")})
+	return w.acknowledge(ctx, j, "postpone", delayField(max(delay, j.retryAfter)))
 }
 
 // abandon returns a job to the queue before the worker stops with an error, and returns cause. The attempt is not
@@ -187,27 +257,9 @@ func (w *queueWorker) appends(key, value []byte) []any {
 	return []any{map[string]any{"topic": w.output, "records": []any{record}}}
 }
 
-// environment returns the variables of a job's command.
-func (w *queueWorker) environment(j *job) []string {
-	all := slices.DeleteFunc(os.Environ(), func(v string) bool { return strings.HasPrefix(v, "ZUE_KEY=") })
-	all = append(all,
-		"ZUE_TOPIC="+j.Topic,
-		fmt.Sprint("ZUE_PARTITION=", j.Partition),
-		fmt.Sprint("ZUE_OFFSET=", j.Offset),
-		fmt.Sprint("ZUE_DELIVERY_COUNT=", j.deliveries))
-	switch {
-	case len(j.Key) > maxKeyBytes || bytes.IndexByte(j.Key, 0) >= 0:
-		w.app.Warn("%v: ZUE_KEY is not set, because the key has a zero byte or more than %s",
-			j, units.ExactSize(maxKeyBytes))
-	case j.Key != nil:
-		all = append(all, "ZUE_KEY="+string(j.Key))
-	}
-	return all
-}
-
 // renew keeps renewing the lock on a job's record, each time after a third of its duration, until ctx is canceled or
 // the lock is lost. A lost lock shows as an invalid receipt, which is the token that identifies the delivery.
-func (w *queueWorker) renew(ctx context.Context, j *job, commandExited *atomic.Bool) {
+func (w *queueWorker) renew(ctx context.Context, j *job, handled *atomic.Bool) {
 	for lock := j.lockDuration; cli.Pause(ctx, lock/3) == nil; {
 		var response struct {
 			LockMillis int64 `json:"lock_ms"`
@@ -216,7 +268,7 @@ func (w *queueWorker) renew(ctx context.Context, j *job, commandExited *atomic.B
 		switch err := w.api.call(ctx, call); {
 		case err == nil:
 			lock = time.Duration(response.LockMillis) * time.Millisecond
-		case isInvalidReceipt(err) && commandExited.Load(): // expected, because acknowledging the job ends its lock
+		case isInvalidReceipt(err) && handled.Load(): // expected, because acknowledging the job ends its lock
 			return
 		case isInvalidReceipt(err):
 			w.app.Warn("%v: the lock is lost, or the group allows no renewals: another worker may get the record", j)
@@ -258,7 +310,7 @@ func isInvalidReceipt(err error) bool {
 	return ok && refusal.Type == "urn:zue:problem:invalid-receipt"
 }
 
-// limitedBuffer collects a command's output up to maxOutputBytes, and discards the rest. Writes never fail, because a
+// limitedBuffer collects a job's output up to maxOutputBytes, and discards the rest. Writes never fail, because a
 // write error could change the command's exit code.
 type limitedBuffer struct {
 	bytes    []byte

@@ -26,14 +26,14 @@ const (
 	receiveWait = time.Second
 	// noDeliveryLimit is the delivery limit that the server reports for a group that has none.
 	noDeliveryLimit = math.MaxInt32
-	// adviceWithoutLimit says what to do about jobs that keep failing in such a group.
-	adviceWithoutLimit = "fix the command, or make it reject bad jobs with exit code 65"
 )
 
 // workOptions are the arguments and flags of "zue-client work", which runs a command for each record of a share group.
 type workOptions struct {
 	topic, group string
 	command      []string
+	webhook      webhookOptions
+	decode       bool
 	from, output string // "": not given
 	parallel     int
 	count        uint64 // math.MaxUint64: no limit
@@ -45,17 +45,23 @@ type workOptions struct {
 func (a *app) workCommand() *cobra.Command {
 	o := workOptions{giveUpAfter: 20 * time.Second}
 	cmd := &cobra.Command{
-		Use:   "work <topic> --group <group> -- <command> [<argument>...]",
-		Short: "Run a command for each record of a work queue",
+		Use:   "work <topic> --group <group> {-- <command> [<argument>...] | --url <url>}",
+		Short: "Run a command or call a webhook for each record of a work queue",
 		Long: `work receives the records of <topic> through a share group, and runs <command> once for each. Any number of
 workers can use the same group. A new group begins at the start of the topic, unless you add --from end.
 
-The command gets the record's value on standard input. Its environment has ZUE_TOPIC, ZUE_PARTITION, ZUE_OFFSET,
-ZUE_DELIVERY_COUNT and, if the record has a key, ZUE_KEY. Its exit code decides what happens to the record:
+The command gets the record's value on standard input: the stored bytes, or JSON with --decode. Its environment has
+ZUE_TOPIC, ZUE_PARTITION, ZUE_OFFSET, ZUE_DELIVERY_COUNT and, if the record has a key, ZUE_KEY. ZUE_HEADERS has all
+headers as JSON, and a header such as trace-id is also in ZUE_HEADER_TRACE_ID. The exit code decides what happens to the
+record:
 
   0          accept: the record is done
   65         reject: the record is not delivered again, and goes to the group's dead-letter topic if there is one
   any other  release: the record is delivered again after the group's backoff
+
+With --url, work posts each record as JSON to a webhook instead of running a command. A status from 200 to 299 accepts
+the record, and one in --reject-status rejects it. After any other status, or none, the record is delivered again, but
+not before the response's Retry-After. Redirects are not followed. The rest of this text applies to webhooks too.
 
 A record is retried until it is accepted or rejected, unless the group has a dead-letter topic or sets a delivery limit.
 work assumes that a failing command is broken if it has never accepted or rejected a record, or has failed for five new
@@ -74,7 +80,9 @@ work uses the HTTP API and contacts only the nodes in --nodes, so list several f
 group, see "zue-client group alter --help".`,
 		Example: `  zue-client work images --group resize -- ./resize.sh
   zue-client work images --group resize --parallel 8 --output thumbnails -- convert - -resize 64x64 -
-  zue-client work mails --group send --until-empty -- sendmail -t`,
+  zue-client work mails --group send --until-empty -- sendmail -t
+  zue-client work orders --group bill --decode -- jq .quantity
+  zue-client work mails --group send --url https://example.com/jobs --webhook-secret-file webhook.secret`,
 		Args:              func(cmd *cobra.Command, args []string) error { return o.parseArgs(cmd, args) },
 		ValidArgsFunction: cli.Positions(a.TopicNames()),
 		RunE: a.OnServer(func(cmd *cobra.Command, s cli.Server, _ []string) error {
@@ -85,9 +93,12 @@ group, see "zue-client group alter --help".`,
 	flags.StringVarP(&o.group, "group", "g", "", "`name` of the share group; work creates it if necessary")
 	flags.StringVar(&o.from, "from", "",
 		"`position` for a group that has never read the topic: start or end (default start, or share.auto.offset.reset)")
-	flags.IntVar(&o.parallel, "parallel", 1, "run this `number` of commands at a time")
+	flags.IntVar(&o.parallel, "parallel", 1, "run this `number` of commands or requests at a time")
 	flags.StringVar(&o.output, "output", "",
-		"append the standard output of each successful command to this `topic`, with the record's key")
+		"append the output or response body of each successful job to this `topic`, with the record's key")
+	flags.BoolVar(&o.decode, "decode", false,
+		"convert keys and values that have a schema to JSON; a job fails unless its value becomes JSON")
+	o.webhook.addFlags(flags)
 	flags.Uint64VarP(&o.count, "count", "n", math.MaxUint64, "stop after this `number` of deliveries")
 	flags.Lookup("count").DefValue = "0" // not shown in the help
 	flags.BoolVar(&o.untilEmpty, "until-empty", false,
@@ -104,9 +115,12 @@ group, see "zue-client group alter --help".`,
 
 // parseArgs validates the flags, and takes the topic and the command from args.
 func (o *workOptions) parseArgs(cmd *cobra.Command, args []string) error {
+	hasURL := cmd.Flags().Changed("url")
 	switch {
-	case cmd.ArgsLenAtDash() != 1 || len(args) < 2:
-		return program.Usagef(`needs one topic, then "--" and a command`)
+	case hasURL && len(args) != 1:
+		return program.Usagef("--url needs one topic, and no command")
+	case !hasURL && (cmd.ArgsLenAtDash() != 1 || len(args) < 2):
+		return program.Usagef(`needs one topic, then "--" and a command, or --url`)
 	case o.group == "":
 		return program.Usagef("missing: --group")
 	case o.from != "" && o.from != "start" && o.from != "end":
@@ -119,20 +133,24 @@ func (o *workOptions) parseArgs(cmd *cobra.Command, args []string) error {
 		return program.Usagef(`--output "": must not be empty`)
 	}
 	o.topic, o.command = args[0], args[1:]
-	return nil
+	return o.webhook.check(cmd.Flags())
 }
 
 // queueWorker holds the state of a running work command, which runs a program for each record of a share group.
 type queueWorker struct {
 	workOptions
-	app *app
-	api *httpClient
+	app     *app
+	api     *httpClient
+	handler handler
 	// waitsForCluster is set if the worker keeps retrying while the cluster is down. It does not change after the first
 	// job has started.
 	waitsForCluster bool
 	guard           failureGuard
+	queue           queueState
+}
 
-	// Only the goroutine that receives uses these fields.
+// queueState is what the worker knows about its share group. Only the goroutine that receives uses it.
+type queueState struct {
 	groupExists    bool
 	lostResponseAt time.Time // of the last receive that may have locked records without returning them
 	expectsMore    bool      // the last response had no records, but the group will deliver some later
@@ -142,11 +160,21 @@ type queueWorker struct {
 
 // work implements "zue-client work", which runs a command for each record of a share group.
 func (a *app) work(ctx context.Context, s cli.Server, o workOptions) error {
-	if _, err := exec.LookPath(o.command[0]); err != nil {
-		return fmt.Errorf("start the command: %w", err)
-	}
 	w := &queueWorker{workOptions: o, app: a, api: a.newHTTPClient(s)}
 	defer w.api.close()
+	if o.webhook.url == "" {
+		if _, err := exec.LookPath(o.command[0]); err != nil {
+			return fmt.Errorf("start the command: %w", err)
+		}
+		w.handler = &commandHandler{app: a, args: o.command}
+	} else {
+		hook, err := newWebhook(&o, w.guard.pauseFor)
+		if err != nil {
+			return err
+		}
+		defer hook.transport.CloseIdleConnections()
+		w.handler = hook
+	}
 	w.guard.lastSuccessAt = time.Now()
 	if o.output != "" {
 		if err := w.checkOutput(ctx); err != nil { // otherwise each restart of the worker would run a job in vain
@@ -171,6 +199,10 @@ func (w *queueWorker) runJobs(ctx context.Context) (err error) {
 	for jobsLeft := w.count; jobsLeft > 0 && err == nil && receiveCtx.Err() == nil; {
 		if running == w.parallel || len(finished) > 0 {
 			awaitJob()
+			continue
+		}
+		if pause := w.guard.remainingPause(); pause > 0 {
+			_ = cli.Pause(receiveCtx, pause) // the loop's condition notices a cancellation
 			continue
 		}
 		// Slow down while the command fails for every job.
@@ -220,24 +252,24 @@ func (w *queueWorker) receiveOrPause(ctx context.Context, limit uint64) ([]job, 
 // warnOfLocks warns, before the worker exits on an empty queue, if records are still locked. They may belong to a
 // worker that has crashed, and would then be delivered again.
 func (w *queueWorker) warnOfLocks() {
-	if w.locked > 0 {
+	if w.queue.locked > 0 {
 		w.app.Warn("other workers have locked %s: if they fail, the group delivers these jobs again",
-			units.Count(w.locked, "record"))
+			units.Count(w.queue.locked, "record"))
 	}
 }
 
 // failingJobsError returns an error if the queue has nothing to deliver now, but has jobs that keep failing.
 func (w *queueWorker) failingJobsError() error {
-	if w.failing == 0 {
+	if w.queue.failing == 0 {
 		return nil
 	}
 	return fmt.Errorf("%s %s failing; the jobs remain in the queue: %s",
-		units.Count(w.failing, "job"), units.Verb(w.failing, "keeps", "keep"), adviceWithoutLimit)
+		units.Count(w.queue.failing, "job"), units.Verb(w.queue.failing, "keeps", "keep"), w.adviceWithoutLimit())
 }
 
 // waitsIfEmpty reports whether the worker should wait for records if none is available. With --until-empty, it waits
 // only if the group will deliver more later, such as delayed retries.
-func (w *queueWorker) waitsIfEmpty() bool { return !w.untilEmpty || w.expectsMore }
+func (w *queueWorker) waitsIfEmpty() bool { return !w.untilEmpty || w.queue.expectsMore }
 
 // receiveResponse is the JSON response to POST /v1/queues/{group}/receive. If it has no deliveries, Locked and Delayed
 // count the records that workers hold, and those that wait for a retry or an open transaction. Failing counts the
@@ -259,14 +291,16 @@ func (w *queueWorker) receive(ctx context.Context, limit uint64) (jobs []job, er
 	var response receiveResponse
 	body := map[string]any{"topic": w.topic, "limit": limit}
 	call := w.newCall("receive", body, &response)
-	call.path += "?raw=true" // jobs get the stored bytes
+	if !w.decode {
+		call.path += "?raw=true"
+	}
 	if w.from != "" {
 		body["from"] = w.from
 	}
-	if w.groupExists { // otherwise the worker would create a deleted group again, and repeat or skip its jobs
+	if w.queue.groupExists { // otherwise the worker would create a deleted group again, and repeat or skip its jobs
 		body["existing"] = true
 	}
-	call.onFailure = func() { w.lostResponseAt = time.Now() }
+	call.onFailure = func() { w.queue.lostResponseAt = time.Now() }
 	if w.waitsIfEmpty() {
 		body["wait"] = receiveWait.String()
 		call.wait = receiveWait
@@ -292,22 +326,23 @@ func (w *queueWorker) noteQueueState(response *receiveResponse) {
 		// The first response proves that the addresses are correct, so from now on, wait out any outage.
 		w.waitsForCluster = true
 	}
-	w.groupExists = true
-	w.locked = response.Locked
-	w.failing = response.Failing
+	w.queue.groupExists = true
+	w.queue.locked = response.Locked
+	w.queue.failing = response.Failing
 	lockDuration := time.Duration(response.LockMillis) * time.Millisecond
 	// If a response was lost, records may be locked for this worker without its knowledge, and will come back when the
 	// locks expire. Allow --timeout more for that, because the election of a new leader restarts the locks.
-	mayOwnLocks := response.Locked > 0 && time.Since(w.lostResponseAt) < lockDuration+w.app.Timeout
+	mayOwnLocks := response.Locked > 0 && time.Since(w.queue.lostResponseAt) < lockDuration+w.app.Timeout
 	// Jobs that keep failing are retried forever, so waiting for them must end.
 	awaitsFailing := response.Failing > 0 && w.guard.sinceSuccess() < w.giveUpAfter
-	w.expectsMore = response.Delayed > response.Failing || awaitsFailing || mayOwnLocks
+	w.queue.expectsMore = response.Delayed > response.Failing || awaitsFailing || mayOwnLocks
 }
 
 // jobs returns a job for each record that the share group has delivered from topic.
 func (r *receiveResponse) jobs(topic string) (jobs []job, err error) {
 	for _, d := range r.Deliveries {
 		j := job{
+			recordJSON:   d.Record,
 			receipt:      d.Receipt,
 			deliveries:   d.Count,
 			lastAttempt:  d.Count >= r.DeliveryLimit,
