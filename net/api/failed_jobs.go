@@ -25,6 +25,9 @@ var ForgetJobs = Op[JobsToForget, FailedJobs]{
 type JobQuery struct {
 	Group string `json:"group" alias:"name" minLength:"1" maxLength:"1024" example:"billing"`
 	Topic string `json:"topic,omitempty" pattern:"^[a-zA-Z0-9._-]{1,249}$" patternDescription:"up to 249 letters, digits, dots, _ and -" doc:"Only the jobs of this topic."`
+
+	Partition *int32  `json:"partition,omitempty" minimum:"0" maximum:"9999" doc:"Only the jobs of this partition."`
+	Offset    *uint64 `json:"offset,omitempty" maximum:"9007199254740991" doc:"Only the job at this offset, with or without a dead letter. If several partitions have such a job, the request must name one."`
 }
 
 // Repeatable implements [Repeater]. A retry is not safe, because its result would omit the jobs that the first attempt

@@ -36,6 +36,9 @@ func (c *Coordinator) handleFailedJobs() {
 	broker.Handle(c.broker, api.ListFailedJobs, c.listFailedJobs)
 	broker.Handle(c.broker, api.RedriveJobs, c.redrive)
 	broker.Handle(c.broker, api.ForgetJobs, c.forgetJobs)
+	broker.Handle(c.broker, api.ListBlockedKeys, func(by *broker.Caller, g api.GroupName) (api.BlockedKeys, error) {
+		return listBlockedKeys(c, by, g)
+	})
 }
 
 // jobList builds the list of a share group's failed jobs for a response. It counts all jobs, but lists only about
@@ -108,6 +111,9 @@ func (c *Coordinator) findFailedJobs(
 		}
 		for _, q := range queues {
 			failures, more := m.Shares.Failures(query.Group, q.Partition.Number())
+			if query.Offset != nil {
+				failures, more = failureAt(failures, *query.Offset), 0
+			}
 			if len(failures) > 0 || more > 0 {
 				found = append(found, partitionFailures{q.Partition, failures})
 				result.Unlisted += more
@@ -120,7 +126,21 @@ func (c *Coordinator) findFailedJobs(
 	for _, q := range found {
 		err = cmp.Or(err, caller.CheckTopic(permission, q.partition.Topic()))
 	}
+	if err == nil && query.Offset != nil && len(found) > 1 {
+		err = errcode.New(errcode.Contradiction, "jobs at offset %d have failed in %d partitions: name a topic and a partition",
+			*query.Offset, len(found))
+	}
 	return found, result, err
+}
+
+// failureAt returns the part of the failures that has an offset, if there is one.
+func failureAt(failures []share.Failure, offset uint64) []share.Failure {
+	for _, f := range failures {
+		if f.First <= offset && offset < f.End {
+			return []share.Failure{{First: offset, End: offset + 1, State: f.State}}
+		}
+	}
+	return nil
 }
 
 // queriedPartitions returns the partitions that a share group reads in query.Topic, or in all topics if that is empty.
@@ -129,6 +149,9 @@ func (c *Coordinator) queriedPartitions(
 	caller *broker.Caller, permission api.Permission, query api.JobQuery,
 ) ([]Queue, error) {
 	queues, hidden, err := c.sharePartitionsOf(caller, query.Group)
+	if query.Partition != nil {
+		queues = slices.DeleteFunc(queues, func(q Queue) bool { return q.Partition.Index() != *query.Partition })
+	}
 	switch {
 	case err != nil:
 		return nil, err
@@ -185,13 +208,25 @@ func (c *Coordinator) redrive(caller *broker.Caller, query api.JobQuery) (api.Fa
 		c.options.Observer.Redriven(partition, moved)
 		return change, moved
 	}
-	events := audit.Events("jobs redriven", "group", query.Group, "topic", query.Topic)
+	events := audit.Events("jobs redriven", jobAttrs(query)...)
 	err = caller.Audited(audit.Ordinary, events, func() (err error) {
 		result.Jobs, err = c.changeFailures(queues, redriveQueue)
 		return err
 	})
 	c.broker.LogChange(caller.Requester(), err, "jobs redriven", "group", query.Group, "count", result.Jobs.Count)
 	return result, err
+}
+
+// jobAttrs describes the selected jobs in the audit log.
+func jobAttrs(query api.JobQuery) []any {
+	attrs := []any{"group", query.Group, "topic", query.Topic}
+	if query.Partition != nil {
+		attrs = append(attrs, "partition", *query.Partition)
+	}
+	if query.Offset != nil {
+		attrs = append(attrs, "job", *query.Offset)
+	}
+	return attrs
 }
 
 // forgetJobs lets an operator dismiss the jobs that a share group has given up on without a dead letter. With
@@ -202,10 +237,10 @@ func (c *Coordinator) forgetJobs(caller *broker.Caller, query api.JobsToForget) 
 		return api.FailedJobs{}, err
 	}
 	forget := func(m *share.Machine, partition uint32) (statelog.Change, []share.Failure) {
-		return m.ForgetFailures(query.Group, partition, query.DeadLettered)
+		return m.ForgetFailures(query.Group, partition, query.DeadLettered, query.Offset)
 	}
 	var jobs api.JobList
-	events := audit.Events("failed jobs forgotten", "group", query.Group, "topic", query.Topic)
+	events := audit.Events("failed jobs forgotten", jobAttrs(query.JobQuery)...)
 	err = caller.Audited(audit.Ordinary, events, func() (err error) {
 		jobs, err = c.changeFailures(queues, forget)
 		return err

@@ -120,6 +120,7 @@ func (f *shareFetch) run() error {
 		f.Unfinished = acquired.Unfinished
 		f.forbidRecreation(&acquired)
 		delivered := f.deliver(&acquired)
+		learnedKeys := f.readKeys(acquired.KeyReads)
 		err = f.initMissingPartitions(&acquired)
 		switch {
 		case delivered:
@@ -130,10 +131,13 @@ func (f *shareFetch) run() error {
 			continue
 		}
 		// If offsets were locked but none had a record, as after compaction, records may follow. So try again without
-		// waiting, unless the request is long overdue.
+		// waiting, unless the request is long overdue. The same goes for keys that were read.
 		inGap := len(acquired.Deliveries) > 0
-		if inGap && c.now().Sub(deadline) < c.limits.Timeouts.Fetch {
+		if (inGap || learnedKeys) && c.now().Sub(deadline) < c.limits.Timeouts.Fetch {
 			continue
+		}
+		if len(acquired.KeyReads) > 0 {
+			f.Unfinished.Blocked = 0 // that is not known yet
 		}
 		for _, d := range acquired.Deliveries { // an HTTP worker must not take the queue for finished
 			f.Unfinished.Delayed += share.Count(d.Locked)

@@ -27,8 +27,8 @@ type settingRule struct {
 	want  string
 }
 
-// The group settings. Names and defaults are Kafka's, except for the default isolation level, and for the retry backoff,
-// which Kafka does not have.
+// The group settings. Names and defaults are Kafka's, except for the default isolation level, and for the retry backoff
+// and the order by key, which Kafka does not have.
 var (
 	heartbeatInterval = millisRule("consumer.heartbeat.interval.ms", 5*time.Second, minHeartbeat, maxSession,
 		"The time between two heartbeats of a member with the consumer protocol.")
@@ -66,6 +66,17 @@ var (
 		parse:        func(s string) (string, bool) { return s, s == "read_committed" || s == "read_uncommitted" },
 		want:         "read_committed or read_uncommitted",
 	}
+	orderByKey = booleanRule("share.order.by.key", false,
+		"Whether a share group delivers the next record with a key only when the previous one in its partition is finished.")
+	orderOnFailure = &settingRule{
+		name:         "share.order.on.failure",
+		defaultValue: "block",
+		doc: "What a failed job does to its key, with share.order.by.key. block: the key's later jobs wait until the job " +
+			"is redriven or forgotten. continue: they run.",
+		kind:  Text,
+		parse: func(s string) (string, bool) { s = strings.ToLower(s); return s, s == "block" || s == "continue" },
+		want:  "block or continue",
+	}
 	maxLocks = numberRule("share.partition.max.record.locks", 2000, 1, share.MaxLocks, "",
 		"A share group delivers no new records from a partition while this many of its records are in flight.")
 	lockDuration = millisRule("share.record.lock.duration.ms", 30*time.Second, minSession, 12*time.Hour,
@@ -76,13 +87,14 @@ var (
 		"The delay between two deliveries of a record stops growing at this value.")
 	retryBackoff = millisRule("share.retry.backoff.ms", time.Second, 0, share.MaxDelay,
 		"The delay after a record's first failed delivery. It doubles with each failure. "+
-			"It applies to Kafka's clients only if the group sets it.")
+			"It applies to Kafka's clients only if the group sets it, or has share.order.by.key.")
 	shareSession = millisRule("share.session.timeout.ms", 45*time.Second, minSession, maxSession,
 		"A member of a share group is removed after this time without a heartbeat.")
 
 	settingRules = []*settingRule{ // sorted by name
 		heartbeatInterval, sessionTimeout, deadLetterCopy, deadLetterTopic, shareReset, deliveryLimit, shareHeartbeat,
-		shareIsolation, maxLocks, lockDuration, shareRenew, maxRetryBackoff, retryBackoff, shareSession,
+		shareIsolation, orderByKey, orderOnFailure, maxLocks, lockDuration, shareRenew, maxRetryBackoff, retryBackoff,
+		shareSession,
 	}
 )
 

@@ -109,6 +109,13 @@ func (m *Machine) Configure(
 			return c, err
 		}
 	}
+	// An older leader would ignore these settings, and could not load the state that they lead to.
+	for _, rule := range []*settingRule{orderByKey, orderOnFailure} {
+		if _, own := next.values[rule]; own && !m.config.SafeDefaults() {
+			return c, errcode.New(errcode.InvalidSetting,
+				`%s needs format level 4: see "zue-client cluster raise-level --help"`, rule.name)
+		}
+	}
 	err = cmp.Or(next.checkSession(sessionTimeout, heartbeatInterval), next.checkSession(shareSession, shareHeartbeat))
 	if err != nil {
 		return c, err

@@ -28,6 +28,7 @@ func (m *Machine) shareSettings(group string) share.Settings {
 		Reset:                reset,
 		WorkersStartEarliest: !hasReset && m.config.SafeDefaults(),
 		Backoff:              s.backoff(),
+		Ordering:             s.ordering(),
 		DeadLetters: share.DeadLetterSettings{
 			Topic: s.value(deadLetterTopic),
 			Copy:  s.value(deadLetterCopy) == "true",
@@ -40,7 +41,9 @@ func (m *Machine) shareSettings(group string) share.Settings {
 // if the group sets it explicitly.
 func (s overrides) backoff() share.Backoff {
 	b := share.Backoff{First: s.duration(retryBackoff), Max: s.duration(maxRetryBackoff)}
-	_, b.AppliesToKafkaClients = s.values[retryBackoff]
+	// Without a backoff, a short outage would use up the attempts of each key's next job, and so block all keys.
+	_, isSet := s.values[retryBackoff]
+	b.AppliesToKafkaClients = isSet || s.ordering().ByKey
 	// The maximum caps the first delay only if the group has set the maximum explicitly.
 	if _, own := s.values[maxRetryBackoff]; own {
 		b.First = min(b.First, b.Max)
@@ -73,4 +76,10 @@ func (m *Machine) shareMembers(group string) (members []Member) {
 		members = append(members, Member{ID: o.ID, ClientID: o.ClientID, ClientHost: o.ClientHost, Share: &o})
 	}
 	return members
+}
+
+// ordering returns the order in which a share group delivers its jobs.
+func (s overrides) ordering() share.Ordering {
+	byKey := s.value(orderByKey) == "true"
+	return share.Ordering{ByKey: byKey, BlockOnFailure: byKey && s.value(orderOnFailure) == "block"}
 }

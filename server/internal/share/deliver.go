@@ -3,9 +3,11 @@ package share
 import (
 	"cmp"
 	"context"
+	"math"
 	"slices"
 	"time"
 
+	"github.com/zue-log/zue/replication/planted"
 	"github.com/zue-log/zue/replication/statelog"
 	"github.com/zue-log/zue/storage/batch"
 )
@@ -87,6 +89,8 @@ type Acquisition struct {
 	// Incomplete says that partitions were skipped because their state would not fit into the same log entry. The
 	// caller must try again at once, instead of waiting for records.
 	Incomplete bool
+	// KeyReads has the keys that the fetch must read before the group can deliver more.
+	KeyReads []KeyRead
 	// Unfinished counts the records that are locked or wait for a retry. It is set only if an HTTP worker's fetch got
 	// no records.
 	Unfinished Unfinished
@@ -100,6 +104,9 @@ type Unfinished struct {
 	// Failing counts those of the delayed offsets that keep failing. It is 0 unless the group keeps retrying, so a node
 	// that does not know the field never receives it.
 	Failing int `json:",omitempty"`
+	// Blocked counts those of the delayed offsets that wait behind failed or failing jobs of their keys, in the partitions
+	// in which no other job is left. It is 0 without order by key.
+	Blocked int `json:",omitempty"`
 }
 
 // unfinished counts the group's records in the given partitions that it cannot deliver now.
@@ -111,6 +118,9 @@ func (g *group) unfinished(partitions []Partition, s *Settings) (u Unfinished) {
 			u.Delayed += int(progress.Backlog(p.End)) - progress.Locked - progress.Dead
 			if s.KeepRetrying {
 				u.Failing += q.parked.failing
+			}
+			if q.isStuck(&progress) {
+				u.Blocked += int(progress.Backlog(p.ReadableEnd(s))) - progress.Delayed - progress.Dead
 			}
 		}
 	}
@@ -139,7 +149,7 @@ func (m *Machine) Acquire(
 	line, result.Missing = m.lineUp(name, partitions)
 	for _, next := range line {
 		q, i := next.queue, next.position
-		if acquirer.stillWanted <= 0 || len(result.Deliveries) == MaxQueues {
+		if acquirer.stillWanted <= 0 || len(result.Deliveries) == MaxQueues || len(result.KeyReads) == maxKeyReads {
 			break
 		}
 		if changeBytes >= maxSaveBytes {
@@ -154,6 +164,14 @@ func (m *Machine) Acquire(
 			if len(result.Deliveries) == 1 || servedInFull {
 				g.turns++
 				q.lastTurn = g.turns
+			}
+		}
+		if read := acquirer.keysToRead(q, &partitions[i]); read != nil {
+			read.Position = i
+			result.KeyReads = append(result.KeyReads, *read)
+			if len(result.KeyReads) == maxKeyReads { // partitions with long lines must not keep the others from their turn
+				g.turns++
+				m.queue(name, result.KeyReads[0].Partition).lastTurn = g.turns
 			}
 		}
 		changeBytes += q.save(c)
@@ -224,6 +242,8 @@ type acquirer struct {
 	// These describe the partition that the fetch is visiting.
 	othersHaveTurn bool // other records come before retries, so no retry may take the whole fetch
 	skippedAlone   bool // a record must wait for a fetch that begins with its partition
+	// orderedEnd is the offset from which the order by key does not know yet which records may be delivered.
+	orderedEnd uint64
 }
 
 // take locks offsets of one partition for a share fetch, and returns them. It first takes those that are ready for
@@ -233,11 +253,22 @@ func (t *acquirer) take(q *queue, p *Partition) []Range {
 	q.expire(p.Start) // give up on the records below the log start offset
 	readableEnd := p.ReadableEnd(t.settings)
 	undelivered := readableEnd - min(q.deliveredUpTo, readableEnd)
+	t.orderedEnd = math.MaxInt64
+	q.prepareOrder(t.settings)
+	if q.order != nil {
+		undelivered = 0 // new offsets become queued when their keys are read
+		if !planted.Bug("retry before the keys are read") {
+			t.orderedEnd = q.order.cursor
+		}
+	}
 	if t.settings.KeepRetrying && q.parked.countByState[delayed] >= maxRetrying {
 		q.requeueFailing()
 	}
-	t.admitRedeliveries(q, undelivered)
-	locked := t.lockRedeliveries(q, readableEnd)
+	t.admitRedeliveries(q, undelivered+q.deliverableQueued())
+	locked := t.lockRedeliveries(q, min(readableEnd, t.orderedEnd))
+	if q.deliverableQueued() > 0 {
+		locked = t.takeQueued(q, readableEnd, locked)
+	}
 	if n := t.capacity(q, undelivered); n > 0 {
 		r := inFlightRun{first: q.deliveredUpTo, end: q.deliveredUpTo + uint64(n), lock: t.lock}
 		q.extend(r)
@@ -414,6 +445,7 @@ func (q *queue) dropGap(h Holder, first, end, logStart uint64) {
 		if r.first < logStart || r.retry {
 			q.markFailed(r.first, r.end, Expired)
 		}
+		q.noteUnlocked(r.first, r.end, true)
 		q.unsaved = true
 		return false
 	})

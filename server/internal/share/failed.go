@@ -4,6 +4,7 @@ import (
 	"math"
 	"slices"
 
+	"github.com/zue-log/zue/replication/planted"
 	"github.com/zue-log/zue/replication/statelog"
 )
 
@@ -49,6 +50,9 @@ type evictedCounts struct{ deadLettered, dropped uint64 }
 func (q *queue) markFailed(first, end uint64, reason State) {
 	rangesBefore := q.parked.failedRanges
 	q.park(parkedSpan{first: first, end: end, state: reason})
+	if reason == Expired && q.order != nil && first < q.order.cursor {
+		q.discardOrder()
+	}
 	// Records without a dead letter are also reported in the server's log and metrics.
 	if reason.dropped() {
 		q.unreportedDrops = AddDrop(q.unreportedDrops, Drop{
@@ -85,12 +89,19 @@ func (g *group) queueWithMostFailures(preferred *queue) *queue {
 // have a dead letter, because for the others this list is the only trace.
 func (q *queue) evictFailure() bool {
 	spans := q.parked.spans
-	at := slices.IndexFunc(spans, func(s parkedSpan) bool { return s.state.failed() })
+	ordering := q.group.settings().Ordering
+	at := slices.IndexFunc(spans, func(s parkedSpan) bool {
+		// To forget a failure that blocks its key would let the key's later jobs run.
+		return s.state.failed() && (!ordering.holdsKey(s.state) || s.end <= q.expiredUpTo)
+	})
 	if at < 0 {
 		return false
 	}
+	if q.order != nil && q.order.Ordering != ordering {
+		q.discardOrder()
+	}
 	recordsDeleted := spans[at].end <= q.expiredUpTo
-	if !recordsDeleted && q.parked.countByState[DeadLettered] > 0 {
+	if !recordsDeleted && !ordering.BlockOnFailure && q.parked.countByState[DeadLettered] > 0 {
 		at = slices.IndexFunc(spans, func(s parkedSpan) bool { return s.state == DeadLettered })
 	}
 	victim := spans[at]
@@ -134,6 +145,9 @@ func (q *queue) expire(logStart uint64) {
 	}
 	// Offsets that wait for a later delivery. They are searched only when the log start offset has advanced.
 	if q.expiredUpTo < logStart {
+		if q.order != nil && len(q.parked.find(q.expiredUpTo, logStart, q.order.holdsKey)) > 0 {
+			q.discardOrder()
+		}
 		q.expiredUpTo = logStart
 		for _, s := range q.parked.find(0, logStart, State.awaitsWorker) {
 			q.markFailed(s.first, s.end, Expired)
@@ -207,33 +221,44 @@ func (m *Machine) Redrive(name string, partition uint32, ranges []Range) (c stat
 		spans = append(spans, q.parked.find(r.First, r.End, State.canBeRedriven)...)
 	}
 	q.parkAll(spans, redriven)
+	if len(spans) > 0 && !planted.Bug("redriven out of order") {
+		q.discardOrder()
+	}
 	q.group.wakeFetches()
 	q.save(&c)
 	return c, failures(spans)
 }
 
-// ForgetFailures lets an operator dismiss the records of a partition on which a share group has given up. It always
-// forgets those without a dead letter and, if deadLettered is true, the others too. It returns their offsets.
+// ForgetFailures lets an operator dismiss the records of a partition on which a share group has given up. If only is not
+// nil, it forgets the record at that offset. Otherwise it forgets those without a dead letter and, if deadLettered is true,
+// the others too. It returns their offsets.
 func (m *Machine) ForgetFailures(
-	name string, partition uint32, deadLettered bool,
+	name string, partition uint32, deadLettered bool, only *uint64,
 ) (c statelog.Change, forgotten []Failure) {
 	q := m.queue(name, partition)
 	if q == nil {
 		return c, nil
 	}
 	// Failed records that were evicted from the list to save memory remain only as counts. Reset these too.
+	var spans []parkedSpan
 	countsBefore := q.evictedFailures
-	q.evictedFailures.dropped = 0
-	shouldForget := State.dropped
-	if deadLettered {
-		q.evictedFailures.deadLettered = 0
-		shouldForget = State.failed
+	switch {
+	case only != nil:
+		spans = q.parked.find(*only, *only+1, State.failed)
+	case deadLettered:
+		spans = q.parked.find(0, math.MaxUint64, State.failed)
+		q.evictedFailures = evictedCounts{}
+	default:
+		spans = q.parked.find(0, math.MaxUint64, State.dropped)
+		q.evictedFailures.dropped = 0
 	}
 	if q.evictedFailures != countsBefore {
 		q.unsaved = true
 	}
-	spans := q.parked.find(0, math.MaxUint64, shouldForget)
 	q.removeParked(spans...)
+	if len(spans) > 0 {
+		q.discardOrder()
+	}
 	q.save(&c)
 	return c, failures(spans)
 }

@@ -25,6 +25,7 @@ const (
 	Rejected                   // dropped after a rejection
 	Exhausted                  // dropped after its last delivery
 	Expired                    // dropped because its record was removed
+	queued                     // waits for its first delivery, in a group with order by key
 	stateCount
 )
 
@@ -32,7 +33,7 @@ const (
 func (s State) String() string {
 	// Both states that wait for a dead letter are called "dead".
 	return [stateCount]string{
-		"unparked", "delayed", "dead", "dead", "redriven", "dead-lettered", "rejected", "exhausted", "expired",
+		"unparked", "delayed", "dead", "dead", "redriven", "dead-lettered", "rejected", "exhausted", "expired", "queued",
 	}[s]
 }
 
@@ -43,16 +44,16 @@ func (s State) awaitsDeadLetter() bool { return s == deadRejected || s == deadEx
 func (s State) keepsFailureCount() bool { return s == delayed || s.awaitsDeadLetter() }
 
 // failed reports whether the group has given up on a record in this state, with or without a dead letter.
-func (s State) failed() bool { return s >= DeadLettered }
+func (s State) failed() bool { return s == DeadLettered || s.dropped() }
 
 // dropped reports whether the group has given up on a record in this state without writing a dead letter.
-func (s State) dropped() bool { return s > DeadLettered }
+func (s State) dropped() bool { return s == Rejected || s == Exhausted || s == Expired }
 
 // inBacklog reports whether a record in this state still counts towards the group's lag.
 func (s State) inBacklog() bool { return !s.failed() }
 
-// awaitsWorker reports whether a record in this state will be delivered again.
-func (s State) awaitsWorker() bool { return s == delayed || s == redriven }
+// awaitsWorker reports whether a record in this state will be delivered.
+func (s State) awaitsWorker() bool { return s == delayed || s == redriven || s == queued }
 
 // canBeRedriven reports whether an operator can have a failed record in this state delivered again.
 func (s State) canBeRedriven() bool { return s.failed() && s != Expired }
@@ -123,6 +124,14 @@ func (p *parkedOffsets) search(offset uint64) int {
 	return sort.Search(len(p.spans), func(i int) bool { return p.spans[i].end > offset })
 }
 
+// stateAt returns the state of an offset, which is unparked if it is not withheld.
+func (p *parkedOffsets) stateAt(offset uint64) State {
+	if i := p.search(offset); i < len(p.spans) && p.spans[i].first <= offset {
+		return p.spans[i].state
+	}
+	return unparked
+}
+
 // find returns the ranges of withheld offsets within [first, end) for whose state the function matches returns true.
 func (p *parkedOffsets) find(first, end uint64, matches func(State) bool) (found []parkedSpan) {
 	for _, s := range p.spans[p.search(first):] {
@@ -138,7 +147,7 @@ func (p *parkedOffsets) find(first, end uint64, matches func(State) bool) (found
 
 // firstInBacklog returns the first offset that waits for a redelivery or a dead letter, or math.MaxUint64 if none does.
 func (p *parkedOffsets) firstInBacklog() uint64 {
-	if p.unwrittenDeadLetters() == 0 && p.countByState[delayed]+p.countByState[redriven] == 0 {
+	if p.unwrittenDeadLetters() == 0 && p.countByState[delayed]+p.countByState[redriven]+p.countByState[queued] == 0 {
 		return math.MaxUint64
 	}
 	at := slices.IndexFunc(p.spans, func(s parkedSpan) bool { return s.state.inBacklog() })
@@ -224,6 +233,11 @@ func (q *queue) countSpan(s parkedSpan, sign int) {
 		g.addPendingOffsets(sign * int(s.length()))
 		return
 	}
+	if s.state == queued { // the limits of the lines bound these
+		g.lined.memory += int64(sign) * spanMemory
+		g.machine.config.Queues.Add(g.quotaOwner, int64(sign)*spanMemory)
+		return
+	}
 	// The group has given up on these offsets, or an operator has since asked to redeliver them. Such a range is
 	// charged a fixed amount, whatever its length.
 	q.parked.failedRanges += sign
@@ -261,9 +275,10 @@ func (t *acquirer) unpark(q *queue, state State, next *uint64, n int) (moved int
 	var ready []parkedSpan
 	now := q.group.machine.uptime()
 	for s := range q.parked.around(*next) {
-		if s.state != state || s.due > now {
+		if s.state != state || s.due > now || s.first >= t.orderedEnd {
 			continue
 		}
+		s = s.within(s.first, t.orderedEnd)
 		// Take no more than the fetch can deliver, because the rest would stay in flight, ahead of all new records.
 		if t.settings.deliversAlone(t.lock.holder, int(s.failures)) {
 			if moved > 0 || t.othersHaveTurn {

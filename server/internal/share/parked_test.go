@@ -290,7 +290,7 @@ func TestFullListCountsItsOldestFailures(t *testing.T) {
 	require.NotZero(t, unlisted)
 	require.Equal(t, 2*unlisted, listed[0].First)
 	require.Equal(t, map[string]int{"g": 500}, s.Dropped(noneDeleted))
-	c, _ := s.ForgetFailures("g", 1, false)
+	c, _ := s.ForgetFailures("g", 1, false, nil)
 	s.commit(c)
 	s.load(nil)
 	require.Empty(t, s.Dropped(noneDeleted))

@@ -278,9 +278,9 @@ func (q *queue) progress(logStart uint64) Progress {
 		}
 	}
 	// Add the offsets that are set aside: retries that wait for their delay, and failed records that an operator has
-	// asked to deliver again (redriven).
+	// asked to deliver again (redriven), and those that wait for their keys.
 	p.Delayed = int(q.parked.countByState[delayed])
-	p.Pending += p.Delayed + int(q.parked.countByState[redriven])
+	p.Pending += p.Delayed + int(q.parked.countByState[redriven]+q.parked.countByState[queued])
 	p.Start = min(p.Start, q.parked.firstInBacklog())
 	return p
 }

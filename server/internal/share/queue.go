@@ -6,6 +6,8 @@ import (
 	"encoding/binary"
 	"slices"
 	"time"
+
+	"github.com/zue-log/zue/replication/planted"
 )
 
 // queue is the delivery state of one share group in one partition, which Kafka calls a share-partition.
@@ -20,6 +22,7 @@ type queue struct {
 	inFlightCount   int           // number of offsets in inFlight
 	parked          parkedOffsets // the offsets that wait for a retry or a dead letter, or have failed
 	evictedFailures evictedCounts // counts the failed records that were removed from parked to save memory
+	order           *order        // nil without order by key, and until a fetch needs it
 
 	expiredUpTo          uint64 // the log start offset when parked was last searched for deleted records
 	unreportedDrops      []Drop // records given up on without a dead letter since the last save
@@ -134,6 +137,7 @@ func (q *queue) remove() {
 
 // clearInFlight discards all in-flight offsets with their locks, and wakes waiting fetches.
 func (q *queue) clearInFlight() {
+	q.discardOrder()
 	q.group.addPendingOffsets(-q.inFlightCount)
 	q.inFlight, q.inFlightCount = nil, 0
 	q.group.wakeFetches()
@@ -277,6 +281,7 @@ func (q *queue) unlock(r *inFlightRun) {
 	// If the lock was saved in the log, its removal must be saved too.
 	q.unsaved = q.unsaved || r.lock.durable()
 	r.lock = nil
+	q.noteUnlocked(r.first, r.end, false)
 	q.group.wakeFetches()
 }
 
@@ -284,6 +289,9 @@ func (q *queue) unlock(r *inFlightRun) {
 // retried, they become available after the given delay. The range stays in flight only for an immediate retry.
 func (q *queue) endDelivery(r *inFlightRun, o Outcome, delay time.Duration, s *Settings) (staysInFlight bool) {
 	q.unsaved = true
+	// A failed job does not block its key if its record is gone, because it could not be redriven.
+	blocks := q.order != nil && q.order.BlockOnFailure && r.first >= q.expiredUpTo && !planted.Bug("failed job frees its key")
+	q.noteUnlocked(r.first, r.end, o == Accept || r.failsForGood(o, s) && !blocks)
 	if o == Accept {
 		return false
 	}

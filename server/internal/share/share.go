@@ -96,6 +96,7 @@ type Settings struct {
 	Reset                Reset
 	WorkersStartEarliest bool
 	DeadLetters          DeadLetterSettings
+	Ordering             Ordering
 }
 
 // ResetFor returns where the group starts in a partition that h is the first to read. By default, Kafka's clients
@@ -239,6 +240,7 @@ type group struct {
 
 	pendingOffsets int // number of offsets that are in flight, or wait for a retry or a dead letter
 	failedRanges   int // number of offset ranges that have failed, or were queued again after failing
+	lined          linesSize
 
 	nextTickAt time.Time // when the group next needs a tick; no timeout ends earlier
 	usedAt     time.Time // when it last had members, or was created

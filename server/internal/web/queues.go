@@ -42,6 +42,7 @@ type (
 		Locked        int        `json:"locked,omitempty" doc:"Only if deliveries is empty: the number of the topic's records that are locked by the group's workers."`
 		Delayed       int        `json:"delayed,omitempty" doc:"Only if deliveries is empty: the number of the topic's records that are waiting for a retry, for the end of an open transaction, or for room in the group."`
 		Failing       int        `json:"failing,omitempty" doc:"Only if deliveries is empty and the group has no limit: how many of the delayed records have failed at least 5 times."`
+		Blocked       int        `json:"blocked,omitempty" doc:"Only if deliveries is empty and the group has order by key: how many of the delayed records wait behind failed or failing jobs, in partitions where no other job is left."`
 	}
 
 	// delivery is a record that a share group has locked for an HTTP worker, with the receipt that acknowledges it.
@@ -144,6 +145,9 @@ func receive(x *session, in *jobsOfGroup) (*struct{}, error) {
 	}
 	if got.Unfinished.Failing > 0 {
 		w.body = fmt.Appendf(w.body, `,"failing":%d`, got.Unfinished.Failing)
+	}
+	if got.Unfinished.Blocked > 0 {
+		w.body = fmt.Appendf(w.body, `,"blocked":%d`, got.Unfinished.Blocked)
 	}
 	w.body = append(w.body, "}\n"...)
 	return nil, nil
