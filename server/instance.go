@@ -36,6 +36,7 @@ import (
 	"github.com/zue-log/zue/server/internal/oidc"
 	"github.com/zue-log/zue/server/internal/outage"
 	"github.com/zue-log/zue/server/internal/registry"
+	"github.com/zue-log/zue/server/internal/schedule"
 	"github.com/zue-log/zue/server/internal/settings"
 	"github.com/zue-log/zue/server/internal/web"
 	"github.com/zue-log/zue/storage"
@@ -66,6 +67,7 @@ type instance struct {
 	groups   *coordinator.Coordinator
 	direct   *direct.Service
 	admin    *admin.Admin
+	schedule *schedule.Service
 	web      *web.Server // nil: HTTP is off
 	conns    *conn.Server
 	backups  backupLister
@@ -75,8 +77,10 @@ type instance struct {
 		warning atomic.Pointer[string] // why the setup has failed; nil: it has not
 	}
 
-	promoting        chan promotion         // gets the request to promote this standby
-	promotionWarning atomic.Pointer[string] // why the last promotion has failed; nil: none has
+	promotion struct {
+		requests chan promotion         // gets the request to promote this standby
+		warning  atomic.Pointer[string] // why the last promotion has failed; nil: none has
+	}
 
 	background sync.WaitGroup // the background tasks that serve starts
 	peers      struct {       // connections of other nodes
@@ -104,7 +108,8 @@ func (m *Member) startInstance(log *storage.Log) (*instance, error) {
 	}
 	m.saveBucketLocation()
 	m.saveProtections()
-	in := &instance{member: m, log: log, hasUsers: make(chan struct{}), promoting: make(chan promotion, 1)}
+	in := &instance{member: m, log: log, hasUsers: make(chan struct{})}
+	in.promotion.requests = make(chan promotion, 1)
 	saved, _ := core.ReadFormer(log.State().Data) // startNode reports an invalid state
 	if err := in.startNode(); err != nil {
 		return nil, errors.Join(err, log.Close())
@@ -398,6 +403,10 @@ func (in *instance) startServices(schemas *registry.Store) {
 		MoveOffsets: func(t catalog.Topic) error { return coordinator.MoveOffsets(in.groups, t) },
 		WouldExpire: func(d time.Duration) (int, error) { return coordinator.WouldExpire(in.groups, d) },
 	})
+	in.schedule = schedule.New(in.broker, schedule.Options{
+		Clocks: in.node.Clocks,
+		Create: func(c *broker.Caller, name string) error { return admin.CreateSchedule(in.admin.Topics, c, name) },
+	})
 	broker.Handle(in.broker, api.ListClients, in.listClients)
 	in.backups.busy = make(chan struct{}, 1)
 	broker.Handle(in.broker, api.ListBackups, in.listBackups)
@@ -491,6 +500,10 @@ func (in *instance) describe(st *api.Status) {
 	if n := in.groups.FailingDeadLetters(); n > 0 { // all users see warnings, so this one names no group
 		st.Warnings = append(st.Warnings, "cannot write the dead letters of "+units.Count(n, "share group")+
 			`, so their records stay pending: "zue-client group describe" shows the cause`)
+	}
+	if n := in.schedule.Stats().Overdue; n > 0 {
+		st.Warnings = append(st.Warnings, units.Count(n, "scheduled record")+units.Verb(n, " is", " are")+
+			` overdue: "zue-client schedule list" shows the cause`)
 	}
 	st.Warnings = append(st.Warnings, in.suspendedSettings()...)
 	st.WaitsToStop = in.member.waitsToStop.Load()
@@ -597,6 +610,7 @@ func (in *instance) stop(ctx context.Context) error {
 	if in.web != nil {
 		in.web.Close()
 	}
+	in.schedule.Wait()
 	in.groups.Wait()
 	in.admin.Wait()
 	in.schemas.Wait()

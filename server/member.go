@@ -314,7 +314,7 @@ func (m *Member) supervise(in *instance) (*instance, error) {
 		case refusal := <-in.cluster.Superseded():
 			// Another node has shown that this log is not the cluster's current one, so stop serving it at once.
 			return nil, errors.Join(refusal, in.abort(func() {}))
-		case p := <-in.promoting:
+		case p := <-in.promotion.requests:
 			return m.promote(in, p)
 		case <-failed:
 			if diverged, ok := errors.AsType[*core.DivergedError](in.node.Err()); ok {

@@ -70,7 +70,7 @@ func (in *instance) requestPromotion(c *broker.Caller, request api.PromoteReques
 	}
 	p.audit = c.AuditLater("standby promoted", "node", request.Node, "mode", request.Mode, "force", request.Force)
 	select {
-	case in.promoting <- p:
+	case in.promotion.requests <- p:
 		return plan, nil
 	default:
 		return plan, errcode.New(errcode.ChangeRefused, "node %d is being promoted already", request.Node)
@@ -239,7 +239,7 @@ func (m *Member) promote(in *instance, p promotion) (*instance, error) {
 		failure = nil // the second attempt has finished the promotion
 	}
 	if failure != nil {
-		next.promotionWarning.Store(new(api.PromotionFailed + failure.Error()))
+		next.promotion.warning.Store(new(api.PromotionFailed + failure.Error()))
 	}
 	p.audit(next.broker, failure)
 	return next, nil
@@ -312,7 +312,7 @@ func (in *instance) describeStandby(st *api.Status) {
 				"stop this node, and delete its data directory and its folder in the bucket")
 		}
 	}
-	if warning := in.promotionWarning.Load(); warning != nil {
+	if warning := in.promotion.warning.Load(); warning != nil {
 		st.Warnings = append(st.Warnings, *warning)
 	}
 	for _, path := range rebuild.Diverged(vfs.OS{}, in.member.opts.Dir) {

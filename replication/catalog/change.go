@@ -80,6 +80,9 @@ type Change struct {
 	// then purges that topic, and Undelete renames it to NewName.
 	Hidden  uint32 `json:",omitempty"`
 	NewName string `json:",omitempty"`
+	// ScheduleAuthor becomes [Schedule.Author], if the change has a [Change.ScheduleTarget]. It has up to 1,024 bytes, and
+	// is set on the leader.
+	ScheduleAuthor string `json:"-"`
 }
 
 // storedName returns the name under which the catalog has the topic.
@@ -117,7 +120,7 @@ func CheckName(name string) error {
 //
 // Do not call Change again until the returned entry is committed, or was abandoned with [Catalog.ForgetReserved].
 func (c *Catalog) Change(changes []Change) (body []byte, errs []error) {
-	body, deleting, errs := planner{&c.tables}.encodeChanges(changes, inLatest, c.topics.counters.latest())
+	body, deleting, errs := planner{tables: &c.tables}.encodeChanges(changes, inLatest, c.topics.counters.latest())
 	c.topics.markAllDeleted(deleting) // so that these partitions accept no more appends
 	c.topics.proposed.deleting = deleting
 	c.topics.proposed.changeInFlight = body != nil
@@ -129,12 +132,16 @@ func (c *Catalog) Change(changes []Change) (body []byte, errs []error) {
 func (r *Reader) Check(changes []Change) []error {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
-	_, _, errs := planner{r.tables}.encodeChanges(changes, inCommitted, &r.topics.counters.committed)
+	_, _, errs := planner{tables: r.tables}.encodeChanges(changes, inCommitted, &r.topics.counters.committed)
 	return errs
 }
 
 // planner validates requests to change topics, and works out their effects.
-type planner struct{ *tables }
+type planner struct {
+	*tables
+	// created has the first partitions of the topics that earlier changes of the same request create, by name.
+	created map[string]uint32
+}
 
 // encodeChanges validates topic changes, and returns the body of a log entry with the valid ones. It also returns the
 // partitions that they delete, and nil or an error for each change.
@@ -147,6 +154,7 @@ func (s planner) encodeChanges(
 	errs = make([]error, len(changes))
 	counters := *before
 	lastAcceptedName := ""
+	s.created = map[string]uint32{}
 	for _, i := range indexesByName(changes) {
 		ch := &changes[i]
 		name := ch.storedName()
@@ -170,6 +178,9 @@ func (s planner) encodeChanges(
 		lastAcceptedName = name
 		if plan.changesNothing() {
 			continue
+		}
+		if ch.Op == Create {
+			s.created[name] = counters.nextPartition
 		}
 		counters.partitions += plan.newPartitions - len(plan.deletedPartitions)
 		counters.countHidden(name, -len(plan.deletedPartitions))
@@ -242,6 +253,9 @@ func (s planner) planChange(ch *Change, view views, counters *topicCounters) (ch
 	}
 	switch ch.Op { // these operations ignore ch.Settings
 	case Grow:
+		if plan.newPartitions > 0 && plan.oldSettings.isSchedule() {
+			return changePlan{}, scheduleError(ErrCount, ch.Name, "must have one partition")
+		}
 		return plan, nil
 	case Delete:
 		err := s.planDeletion(ch, partitions, &plan)
@@ -266,6 +280,9 @@ func (s planner) planChange(ch *Change, view views, counters *topicCounters) (ch
 		if err := s.log.state.committed.level.Require(SafeDefaultsLevel, v.Setting.String()); err != nil {
 			return changePlan{}, fmt.Errorf("%w: %w", ErrSetting, err)
 		}
+	}
+	if err := s.planSchedule(ch, view, &plan); err != nil {
+		return changePlan{}, err
 	}
 	if ch.Op == Create {
 		plan.settingsChange = settings{}.with(plan.settingsChange) // a new topic has no settings to remove
@@ -456,7 +473,7 @@ func (t *topicTable) addDeletion(e *entry, edit *topicEdit, topic Topic) {
 }
 
 // maxChangeBytes is an upper bound for the encoded size of one topic change: a name, and a value for each setting.
-const maxChangeBytes = 2 << 10
+const maxChangeBytes = 4 << 10
 
 // appendChange encodes the change of one topic for a log entry. dst must already contain the entry's header.
 func appendChange(dst []byte, ch *loggedChange) []byte {

@@ -13,6 +13,7 @@ type policies struct {
 	distinct     map[settings]*topicPolicy
 	byPartition  map[uint32]*topicPolicy // by partition
 	direct       map[uint32]bool         // the partitions of direct topics
+	schedules    map[uint32]Schedule     // by the partition of the schedule topic
 	encodedBytes int                     // encoded size of the settings of all topics
 }
 
@@ -30,6 +31,7 @@ func newPolicies(defaults Policy) policies {
 		distinct:    map[settings]*topicPolicy{},
 		byPartition: map[uint32]*topicPolicy{},
 		direct:      map[uint32]bool{},
+		schedules:   map[uint32]Schedule{},
 	}
 }
 
@@ -72,6 +74,7 @@ func (p *policies) set(partition uint32, s settings) {
 		}
 		delete(p.byPartition, partition)
 		delete(p.direct, partition)
+		delete(p.schedules, partition)
 	}
 	if s == (settings{}) {
 		return
@@ -85,6 +88,9 @@ func (p *policies) set(partition uint32, s settings) {
 	p.byPartition[partition] = t
 	if t.Direct {
 		p.direct[partition] = true
+	}
+	if t.Compact && s.isSchedule() {
+		p.schedules[partition] = s.schedule()
 	}
 }
 

@@ -78,7 +78,17 @@ const (
 	renames
 )
 
-// MaxValue is the maximum length of a setting's value, in bytes. Only lists of replicas can reach it.
+// The settings of schedule topics, which need [SafeDefaultsLevel]. Only the first one is not hidden.
+const (
+	// ScheduleEnable makes a new topic a schedule topic.
+	ScheduleEnable Setting = renames + 1 + iota
+	// These store the fields of a [Schedule].
+	scheduleTarget
+	scheduleAuthor
+	schedulePaused
+)
+
+// MaxValue is the maximum length of a value that clients can set, in bytes. Only lists of replicas can reach it.
 const MaxValue = 100
 
 // ValueType is the type of a setting's values.
@@ -186,6 +196,9 @@ func (e settingError) Unwrap() error { return ErrSetting }
 
 // normalize validates a value as Kafka does, and returns it in the form that Kafka's DescribeConfigs would.
 func (s Setting) normalize(value string) (string, error) {
+	if s == scheduleAuthor && len(value) <= maxAuthor { // the catalog does not interpret it
+		return value, nil
+	}
 	info := &settingInfos[s]
 	normal, ok := info.parse(trim(value))
 	switch {

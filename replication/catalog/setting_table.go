@@ -199,6 +199,11 @@ var settingInfos = [...]settingInfo{
 		name: "deletion.protection", values: booleans, kafkaDefault: "false",
 		meaning: "Nobody can delete the topic or trim its partitions. Retention and compaction still apply.",
 	},
+	ScheduleEnable: {
+		name: "schedule.enable", values: booleans, kafkaDefault: "false",
+		meaning: "The topic NAME" + ScheduleSuffix + " holds records that the leader appends to the topic NAME when they " +
+			"are due. It can be chosen only when the topic is created.",
+	},
 
 	// These settings are accepted for compatibility with Kafka. The catalog only stores them.
 	14: {
@@ -271,6 +276,9 @@ var settingInfos = [...]settingInfo{
 	frozenTombstones: {name: "the frozen limit for tombstones", hidden: true, values: int64s(0), kafkaDefault: "0"},
 	hiddenAt:         {name: "the time of the deletion", hidden: true, values: int64s(0), kafkaDefault: "0"},
 	renames:          {name: "the number of renames", hidden: true, values: int64s(0), kafkaDefault: "0"},
+	scheduleTarget:   {name: "the target of the schedule", hidden: true, values: int64s(0), kafkaDefault: "0"},
+	scheduleAuthor:   {name: "the author of the schedule", hidden: true, values: oneOf()},
+	schedulePaused:   {name: "the pause of the schedule", hidden: true, values: booleans, kafkaDefault: "false"},
 	replicationFactor: {
 		name: "the replication factor", hidden: true, values: int32s(1, math.MaxUint16), kafkaDefault: "0",
 		apply: func(p *Policy, value string) {

@@ -2,6 +2,7 @@ package catalog
 
 import (
 	"cmp"
+	"encoding/binary"
 	"fmt"
 	"iter"
 	"math"
@@ -17,6 +18,9 @@ type settings struct {
 	encoded string // as in the log, without the count. The values are normalized, so equal settings have equal bytes.
 }
 
+// longValue is the length byte of a value that is longer than MaxValue. Two more bytes then have the length.
+const longValue = 0xff
+
 // all returns the settings in ascending order.
 func (s settings) all() iter.Seq[SettingValue] {
 	return func(yield func(SettingValue) bool) {
@@ -24,13 +28,18 @@ func (s settings) all() iter.Seq[SettingValue] {
 			// Each setting is a byte with its number, a byte with the value's length plus 1, and the value. A length
 			// byte of 0 means that the setting is removed.
 			v := SettingValue{Setting: Setting(rest[0]), Op: Unset}
-			if length := int(rest[1]); length > 0 {
-				v.Op, v.Value = Set, rest[2:2+length-1]
+			length := int(rest[1])
+			rest = rest[2:]
+			if length == longValue {
+				length, rest = int(rest[0])+int(rest[1])<<8+1, rest[2:]
+			}
+			if length > 0 {
+				v.Op, v.Value = Set, rest[:length-1]
 			}
 			if !yield(v) {
 				return
 			}
-			rest = rest[2+len(v.Value):]
+			rest = rest[len(v.Value):]
 		}
 	}
 }
@@ -86,6 +95,9 @@ func (t *settingTable) settings() settings {
 		case v.Setting == 0: // absent
 		case v.Op == Unset:
 			encoded = append(encoded, byte(v.Setting), 0)
+		case len(v.Value) > MaxValue:
+			encoded = binary.LittleEndian.AppendUint16(append(encoded, byte(v.Setting), longValue), uint16(len(v.Value)))
+			encoded = append(encoded, v.Value...)
 		default:
 			encoded = append(append(encoded, byte(v.Setting), byte(len(v.Value)+1)), v.Value...)
 		}
@@ -118,10 +130,11 @@ func (s settings) resolve(ch *Change, hasObjects bool, defaults Policy) (setting
 	if ch.ReplicationFactor > 0 {
 		change[replicationFactor] = replicationFactor.withNumber(uint64(ch.ReplicationFactor))
 	}
-	// Replace removes every setting that the request does not mention, except for the one that cannot change, and
+	// Replace removes every setting that the request does not mention, except for those that cannot change, and
 	// the protection, which only a request that names it turns off.
 	for v := range s.public() {
-		if ch.Op == Replace && !change.has(v.Setting) && v.Setting != Storage && v.Setting != DeletionProtection {
+		stays := v.Setting == Storage || v.Setting == ScheduleEnable || v.Setting == DeletionProtection
+		if ch.Op == Replace && !change.has(v.Setting) && !stays {
 			change[v.Setting] = SettingValue{Setting: v.Setting, Op: Unset}
 		}
 	}
@@ -192,10 +205,14 @@ func readSettings(d *field.Reader) settings {
 	for last := Setting(0); n > 0 && !d.Failed(); n-- {
 		v := SettingValue{Setting: Setting(d.Byte()), Op: Unset}
 		// The byte holds the value's length plus 1, or 0 if the setting is removed.
-		if length := d.Byte(); length > 0 {
+		length := d.Byte()
+		if length == longValue {
+			v.Op, v.Value = Set, string(d.Bytes(uint64(d.Uint16())))
+		} else if length > 0 {
 			v.Op, v.Value = Set, string(d.Bytes(uint64(length-1)))
 		}
-		if normal, err := v.Normalize(); err != nil || normal != v || v.Setting <= last {
+		wrongForm := (length == longValue) != (len(v.Value) > MaxValue)
+		if normal, err := v.Normalize(); err != nil || normal != v || v.Setting <= last || wrongForm {
 			d.Fail("invalid setting")
 			break
 		}

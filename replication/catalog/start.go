@@ -157,8 +157,11 @@ func (c *Catalog) checkStarts(starts []Start) error {
 			return err
 		}
 		topic, _ := c.topics.topicOf(s.Partition, inLatest)
-		if pending.settings(topic.Partitions[0]).value(DeletionProtection) == "true" {
+		switch own := pending.settings(topic.Partitions[0]); {
+		case own.value(DeletionProtection) == "true":
 			return protectedError(topic.Name)
+		case own.isSchedule():
+			return scheduleError(ErrProtected, topic.Name, "cannot be trimmed: cancel its records, or delete it")
 		}
 		if s.Offset > end {
 			return &storage.OffsetError{Offset: s.Offset, End: end}

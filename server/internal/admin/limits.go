@@ -82,6 +82,7 @@ func (mo *Monitor) limitsStatus() (all []api.LimitStatus) {
 			&reached.Schemas,
 			"new schemas were refused" + raise,
 		},
+		{"scheduled_records", &reached.Scheduled, "scheduled records were refused, because too many are pending" + raise},
 		{
 			"partitions",
 			&reached.Partitions,

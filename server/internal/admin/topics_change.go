@@ -101,7 +101,7 @@ func authorizeChange(c *broker.Caller, ch *catalog.Change) error {
 		}
 	}
 	permission := cmp.Or(changePermissions[ch.Op], api.PermissionAdmin)
-	if err := c.CheckTopic(permission, ch.Name); err != nil {
+	if err := cmp.Or(c.CheckTopic(permission, ch.Name), bindSchedule(c, ch)); err != nil {
 		return err
 	}
 	return c.AuditCheck(audit.CheckTopicChange(ch), permission, api.TopicResource, ch.Name)
@@ -189,7 +189,7 @@ func (tp *Topics) checkChange(c *broker.Caller, settings *Settings, ch *Change) 
 	if unsupported != nil && ch.Op == api.AlterTopic && !exists {
 		unsupported = missingTopic(c, ch.Name) // as Kafka responds
 	}
-	err = cmp.Or(err, unsupported, ch.ProtocolErr)
+	err = cmp.Or(err, unsupported, ch.ProtocolErr, bindSchedule(c, &checked))
 	switch {
 	case ch.Op != api.CreateTopic:
 		return checked, err
@@ -198,7 +198,7 @@ func (tp *Topics) checkChange(c *broker.Caller, settings *Settings, ch *Change) 
 	case exists:
 		return checked, nil // the leader decides
 	}
-	return checked, cmp.Or(tp.checkCollision(ch.Name), err)
+	return checked, cmp.Or(tp.checkCollision(ch.Name), err, checkScheduleName(&checked))
 }
 
 // checkCollision refuses the name of a new topic if Kafka would confuse it with that of another one.
@@ -283,11 +283,12 @@ func (r *topicChanges) addsPartitions() bool {
 
 // authorizeChanges checks the permissions on the leader, because a follower may have outdated users.
 func authorizeChanges(c *broker.Caller, request topicChanges) error {
-	for _, ch := range request.Changes {
+	for i := range request.Changes {
+		ch := &request.Changes[i]
 		if ch.Op == catalog.Create && ch.Name == wire.OffsetsTopic {
 			continue // the server's own change: see CreateOffsetsTopic
 		}
-		if err := authorizeChange(c, &ch); err != nil {
+		if err := authorizeChange(c, ch); err != nil {
 			return err
 		}
 	}

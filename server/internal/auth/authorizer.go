@@ -257,6 +257,10 @@ var resourceTypes = map[api.ResourceType]struct {
 // check returns an error unless the client has a permission on a resource.
 func (r Authorizer) check(permission api.Permission, resource api.Pattern) error {
 	v := r.decideRequest(permission, resource)
+	if target, needed := scheduleTarget(permission, resource); needed && v.allowed {
+		resource = target
+		v = r.decide(permission, target)
+	}
 	switch {
 	case v.allowed || r.Err != nil:
 		return r.Err
@@ -268,6 +272,16 @@ func (r Authorizer) check(permission api.Permission, resource api.Pattern) error
 	t := resourceTypes[resource.Type]
 	return errcode.New(t.forbidden, "user %q is not allowed to %s %s %.250q: %s",
 		r.id.Name, verb(permission), t.noun, resource.Name, v)
+}
+
+// scheduleTarget returns the topic on which a permission is needed besides the given resource. To read or write the
+// schedule topic of a topic is a way to read or write that topic's records.
+func scheduleTarget(permission api.Permission, resource api.Pattern) (target api.Pattern, needed bool) {
+	if resource.Type != api.TopicResource || permission != api.PermissionRead && permission != api.PermissionWrite {
+		return target, false
+	}
+	resource.Name, needed = strings.CutSuffix(resource.Name, api.ScheduleSuffix)
+	return resource, needed
 }
 
 // verb returns the action that a permission allows, as in `not allowed to write to topic "orders"`.
@@ -287,7 +301,9 @@ func verb(permission api.Permission) string {
 
 // Allows reports whether the client has a permission on a topic.
 func (r Authorizer) Allows(permission api.Permission, topic string) bool {
-	return r.decide(permission, api.Pattern{Type: api.TopicResource, Name: topic}).allowed
+	resource := api.Pattern{Type: api.TopicResource, Name: topic}
+	target, needed := scheduleTarget(permission, resource)
+	return r.decide(permission, resource).allowed && (!needed || r.decide(permission, target).allowed)
 }
 
 // CheckTopic returns an error unless the client has a permission on a topic. Unlike [Authorizer.Allows], it also

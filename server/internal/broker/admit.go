@@ -57,7 +57,7 @@ func (ad *Admission) admit(a *Append, b *Batch, earlier PartitionSet) {
 		b.Err = earlier.Add(b)
 	}
 	if b.Err == nil {
-		b.Err = ad.caller.broker.holdBatchStorage(a, b)
+		b.Err = ad.hold(a, b)
 	}
 	if b.Err != nil {
 		ad.Refuse(a, b)
@@ -122,6 +122,7 @@ func (ad *Admission) Check(b *Batch) error {
 	case ad.kind == stubs:
 		return nil
 	}
+	b.scheduled = isSchedule(c.broker, number, &policy)
 	if err := ad.checkBody(b, &policy); err != nil {
 		return err
 	}

@@ -97,6 +97,7 @@ type Batch struct {
 	LogAppendTime bool
 	MaxTimestamp  int64
 
+	scheduled bool  // it is for a schedule topic
 	overQuota error // if set, the batch succeeds only as a duplicate: see holdBatchStorage
 }
 
@@ -398,6 +399,9 @@ func (c *Caller) AddRecord(r *RecordBuffer, partition uint32, key, value []byte,
 		policy, _ := c.broker.Policy(partition)
 		if err == nil && policy.Importing {
 			err = errImporting
+		}
+		if err == nil && isSchedule(c.broker, partition, &policy) {
+			err = errScheduleNeedsHeaders
 		}
 		if err != nil {
 			c.broker.noteRefusal(c.Meter.Owner(), &PartitionRef{number: partition}, err)

@@ -85,6 +85,8 @@ type Broker struct {
 type topicState struct {
 	names    topicNames   // caches the topic name of each partition
 	deleting sync.RWMutex // locked to delete topics; BlockTopicDeletions read-locks it to prevent that
+
+	checkSchedule ScheduleCheck
 }
 
 // New returns a broker, and starts its goroutines. The caller must call Wait.

@@ -159,12 +159,33 @@ func (c *Caller) CheckBatch(b *Batch) error {
 // key and the schemas, but not the timestamp. maxBody is the topic's max.message.bytes, minus the bytes that
 // precede a batch's body.
 func (c *Caller) CheckRecord(p PartitionRef, rec *batch.Record) (maxBody int, err error) {
-	number, err := c.Resolve(api.PermissionWrite, &p)
+	checker, err := NewRecordChecker(c, p)
 	if err != nil {
 		return 0, err
 	}
+	return checker.MaxBody, checker.Check(rec)
+}
+
+// RecordChecker is [Caller.CheckRecord] for many records of one topic, during one request.
+type RecordChecker struct {
+	// MaxBody is the topic's max.message.bytes, minus the bytes that precede a batch's body.
+	MaxBody int
+	rules   RecordBuffer
+}
+
+// NewRecordChecker returns the checker for a partition's topic, to which the caller must be allowed to write.
+func NewRecordChecker(c *Caller, p PartitionRef) (RecordChecker, error) {
+	number, err := c.Resolve(api.PermissionWrite, &p)
+	if err != nil {
+		return RecordChecker{}, err
+	}
 	policy, _ := c.broker.Policy(number)
-	r := RecordBuffer{maxMessageBytes: policy.MaxMessageBytes, keyRequired: policy.Compact}
-	r.schemas = c.newSchemaValidator(number, &policy)
-	return int(policy.MaxMessageBytes - batch.FrameSize), r.checkRecord(rec, batch.Size([]batch.Record{*rec}, 0))
+	rules := RecordBuffer{maxMessageBytes: policy.MaxMessageBytes, keyRequired: policy.Compact}
+	rules.schemas = c.newSchemaValidator(number, &policy)
+	return RecordChecker{int(policy.MaxMessageBytes - batch.FrameSize), rules}, nil
+}
+
+// Check returns an error unless the topic accepts a record.
+func (r *RecordChecker) Check(rec *batch.Record) error {
+	return r.rules.checkRecord(rec, batch.Size([]batch.Record{*rec}, 0))
 }

@@ -57,6 +57,8 @@ func topicConfig(s *admin.Setting) config {
 	c := config{
 		name: s.Name, value: s.Value, kind: configTypes[s.ID.Type()], source: defaultSource(s), topic: s,
 		doc: cmp.Or(s.ID.Doc(), admin.NoEffect),
+		// Mirrors do not copy read-only settings. A mirror with this one would append each record a second time.
+		readOnly: s.Name == api.ScheduleSetting,
 	}
 	if s.Overridden {
 		c.source = kmsg.ConfigSourceDynamicTopicConfig

@@ -47,6 +47,7 @@ type Plan struct {
 	Sessions     int64 // memory of the fetch sessions of Kafka's clients
 	Transactions int64 // memory of transactional ids and their open transactions
 	Schemas      int64 // memory of the schema registry
+	Scheduled    int64 // memory of the scheduled records that are pending
 
 	Connections, Partitions int
 	Uploads                 int // number of bundles of direct topics that are uploaded at a time
@@ -83,6 +84,7 @@ type Reached struct {
 	Sessions     Counter // memory for fetch sessions
 	Transactions Counter // memory for transactional ids
 	Schemas      Counter // memory for the schema registry
+	Scheduled    Counter // memory for scheduled records
 	Aborted      Counter // number of aborted transactions whose records await removal
 	Unread       Counter // memory for responses that clients do not read
 	Panics       Counter // not a limit: requests that have panicked

@@ -156,6 +156,10 @@ func (r *rebuilder) restore(ctx context.Context, source, dir string, point rebui
 	if hasSuspended {
 		fmt.Fprintln(r.out, `The cluster's retention is suspended until you confirm it: see "zue-client config list".`)
 	}
+	for _, name := range rebuild.PausedSchedules(src) {
+		fmt.Fprintf(r.out, "The scheduled records in %s wait until you run \"zue-client topic alter %[1]s "+
+			"schedule.enable=true\".\n", name)
+	}
 	if !point.Time.IsZero() {
 		r.reportTime(src, point.Time)
 	}

@@ -158,12 +158,20 @@ type Holds []hold
 type hold struct {
 	account *prefixAccount
 	bytes   int64
+	release func() // replaces the other fields
 }
+
+// OnRelease arranges for Release to call a function, which gives back something else that the append has reserved.
+func (h *Holds) OnRelease(release func()) { *h = append(*h, hold{release: release}) }
 
 // Release marks the append as finished, so that the next measurement decides whether its bytes count.
 func (h *Holds) Release() {
 	for _, held := range *h {
-		held.account.finished.Add(held.bytes)
+		if held.release != nil {
+			held.release()
+		} else {
+			held.account.finished.Add(held.bytes)
+		}
 	}
 	*h = nil
 }
@@ -181,7 +189,7 @@ func (s *Storage) Hold(holds *Holds, topic string, partition uint32, n int) erro
 		if err := account.admit(s, q, partition, int64(n)); err != nil {
 			return err
 		}
-		*holds = append(*holds, hold{account, int64(n) + batchOverhead})
+		*holds = append(*holds, hold{account: account, bytes: int64(n) + batchOverhead})
 	}
 	return nil
 }
