@@ -56,8 +56,8 @@ func (ch *Change) ScheduleTarget() string {
 	return ""
 }
 
-// Schedule returns the description of a partition's topic, if that is a schedule topic.
-func (r *Reader) Schedule(partition uint32) (Schedule, bool) {
+// ScheduleOf returns the description of a partition's topic, if that is a schedule topic.
+func ScheduleOf(r *Reader, partition uint32) (Schedule, bool) {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
 	s, found := r.topics.policies.schedules[partition]
@@ -65,7 +65,7 @@ func (r *Reader) Schedule(partition uint32) (Schedule, bool) {
 }
 
 // Schedules returns the partitions of all schedule topics, in ascending order.
-func (r *Reader) Schedules() []uint32 {
+func Schedules(r *Reader) []uint32 {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
 	all := slices.Sorted(maps.Keys(r.topics.policies.schedules))

@@ -182,8 +182,8 @@ func Overruled(s *Source) (deleted []string, hasSuspended bool) {
 // PausedSchedules returns the schedule topics that append no records in the new log until an operator confirms them.
 func PausedSchedules(s *Source) (names []string) {
 	topics := s.catalog.Reader().Visible()
-	for _, number := range topics.Schedules() {
-		if schedule, _ := topics.Schedule(number); schedule.Paused {
+	for _, number := range catalog.Schedules(topics) {
+		if schedule, _ := catalog.ScheduleOf(topics, number); schedule.Paused {
 			t, _ := topics.TopicOf(number)
 			names = append(names, t.Name)
 		}

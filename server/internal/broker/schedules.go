@@ -20,7 +20,7 @@ func isSchedule(b *Broker, partition uint32, policy *catalog.Policy) bool {
 	if !policy.Compact {
 		return false // spare the catalog's lock
 	}
-	_, is := b.Catalog.Schedule(partition)
+	_, is := catalog.ScheduleOf(b.Catalog, partition)
 	return is
 }
 

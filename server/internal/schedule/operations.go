@@ -10,6 +10,7 @@ import (
 
 	"github.com/zue-log/zue/internal/scheduled"
 	"github.com/zue-log/zue/net/api"
+	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/top"
@@ -45,7 +46,7 @@ func (s *Service) find(c *broker.Caller, permission api.Permission, name string)
 		}
 		return nil, errcode.New(errcode.UnknownTopic, "no records were scheduled for %s: there is no topic %s", target, name)
 	}
-	if _, is := s.broker.Catalog.Schedule(t.Partitions[0]); !is {
+	if _, is := catalog.ScheduleOf(s.broker.Catalog, t.Partitions[0]); !is {
 		return nil, errcode.New(errcode.InvalidTopic,
 			"%s is not a schedule topic, because it was created without %s=true: delete it", name, api.ScheduleSetting)
 	}
@@ -92,7 +93,7 @@ func (s *Service) list(c *broker.Caller, _ api.None) (all api.Schedules, err err
 	defer leave()
 	all.Schedules = []api.Schedule{}
 	now := s.now()
-	for _, number := range s.broker.Catalog.Schedules() {
+	for _, number := range catalog.Schedules(s.broker.Catalog) {
 		if own, _ := s.broker.Catalog.TopicOf(number); !c.Allows(api.PermissionDescribe, own.Name) {
 			continue
 		}

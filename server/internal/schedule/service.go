@@ -105,7 +105,7 @@ func (s *Service) run() {
 func (s *Service) current() (topics []*topic) {
 	var numbers []uint32
 	if s.broker.Node.Term() != 0 {
-		numbers = s.broker.Catalog.Schedules()
+		numbers = catalog.Schedules(s.broker.Catalog)
 	}
 	for _, number := range numbers {
 		topics = append(topics, s.topic(number))
@@ -117,7 +117,7 @@ func (s *Service) current() (topics []*topic) {
 	}
 	for _, number := range slices.Sorted(maps.Keys(s.topics)) {
 		// The topic may have been created since the list was made.
-		if _, exists := s.broker.Catalog.Schedule(number); !exists || s.broker.Node.Term() == 0 {
+		if _, exists := catalog.ScheduleOf(s.broker.Catalog, number); !exists || s.broker.Node.Term() == 0 {
 			s.topics[number].discard()
 			delete(s.topics, number)
 		}
@@ -186,7 +186,7 @@ func rebind(name string) string {
 
 // targetOf returns the target of the schedule topic with a partition.
 func (s *Service) targetOf(number uint32) (target, error) {
-	schedule, exists := s.broker.Catalog.Schedule(number)
+	schedule, exists := catalog.ScheduleOf(s.broker.Catalog, number)
 	if !exists {
 		return target{}, s.broker.Error(catalog.ErrUnknown)
 	}

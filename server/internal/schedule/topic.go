@@ -208,7 +208,7 @@ func (t *topic) catchUp(reader *broker.Caller) (complete bool, err error) {
 	if err != nil {
 		return false, t.service.broker.Error(err)
 	}
-	schedule, _ := topics.Schedule(t.number)
+	schedule, _ := catalog.ScheduleOf(topics, t.number)
 	defer func() {
 		t.mu.Lock()
 		defer t.mu.Unlock()

@@ -119,7 +119,7 @@ func (g *group) unfinished(partitions []Partition, s *Settings) (u Unfinished) {
 			if s.KeepRetrying {
 				u.Failing += q.parked.failing
 			}
-			if q.isStuck(&progress) {
+			if isStuck(q, &progress) {
 				u.Blocked += int(progress.Backlog(p.ReadableEnd(s))) - progress.Delayed - progress.Dead
 			}
 		}

@@ -39,6 +39,7 @@ func (o Ordering) holdsKey(s State) bool {
 
 // order is what the leader has derived about the keys of a partition's unfinished jobs.
 type order struct {
+	queue *queue
 	// The settings for which it is valid.
 	Ordering
 	readCommitted bool
@@ -70,7 +71,7 @@ func (q *queue) prepareOrder(s *Settings) {
 		q.discardOrder()
 	}
 	if q.order == nil && s.Ordering.ByKey {
-		q.order = &order{Ordering: s.Ordering, readCommitted: s.ReadCommitted}
+		q.order = &order{queue: q, Ordering: s.Ordering, readCommitted: s.ReadCommitted}
 	}
 }
 
@@ -78,15 +79,15 @@ func (q *queue) prepareOrder(s *Settings) {
 func (q *queue) discardOrder() {
 	if q.order != nil {
 		q.order.lines = keyorder.Lines{}
-		q.chargeOrder()
+		q.order.charge()
 		q.order = nil
 		q.group.wakeFetches()
 	}
 }
 
-// chargeOrder brings the group's counts and the memory quota up to date with the lines.
-func (q *queue) chargeOrder() {
-	g, o := q.group, q.order
+// charge brings the group's counts and the memory quota up to date with the lines.
+func (o *order) charge() {
+	g := o.queue.group
 	size := linesSize{o.lines.Len(), o.lines.Memory()}
 	g.lined.offsets += size.offsets - o.charged.offsets
 	g.lined.memory += size.memory - o.charged.memory
@@ -109,7 +110,7 @@ func (q *queue) noteUnlocked(first, end uint64, finished bool) {
 		}
 		delete(o.outOfTurn, offset)
 	}
-	q.chargeOrder()
+	o.charge()
 	if o.lines.Ready() > wasReady {
 		q.group.wakeFetches()
 	}
@@ -130,7 +131,7 @@ func (t *acquirer) takeQueued(q *queue, readableEnd uint64, locked []Range) []Ra
 				offsets = append(offsets, offset)
 			}
 		}
-		q.chargeOrder()
+		o.charge()
 		slices.Sort(offsets)
 		for _, offset := range offsets {
 			taken = appendSpan(taken, parkedSpan{first: offset, end: offset + 1})

@@ -9,7 +9,7 @@ import (
 // This file reports what the order by key holds back.
 
 // isStuck reports whether none of the partition's jobs can run, except for those that keep failing.
-func (q *queue) isStuck(p *Progress) bool {
+func isStuck(q *queue, p *Progress) bool {
 	return q.order != nil && q.order.lines.Ready() == 0 && q.inFlightCount == 0 && p.Delayed == p.Failing
 }
 
@@ -33,7 +33,7 @@ type Blockage struct {
 }
 
 // eachBlockingFailure calls visit with the ranges of failed jobs that block their keys, or may do so.
-func (q *queue) eachBlockingFailure(visit func(parkedSpan)) {
+func eachBlockingFailure(q *queue, visit func(parkedSpan)) {
 	ordering := q.group.settings().Ordering
 	if !ordering.BlockOnFailure || q.parked.failedRanges+q.parked.unwrittenDeadLetters() == 0 {
 		return
@@ -58,7 +58,7 @@ func (q *queue) eachBlockingFailure(visit func(parkedSpan)) {
 // BlockageOf returns what the order by key holds back in a group's partition.
 func BlockageOf(m *Machine, name string, partition uint32) (b Blockage) {
 	if q := m.queue(name, partition); q != nil {
-		q.eachBlockingFailure(func(s parkedSpan) { b.Keys += int(s.length()) })
+		eachBlockingFailure(q, func(s parkedSpan) { b.Keys += int(s.length()) })
 		b.Full = q.order != nil && q.order.full && q.order.lines.Ready() == 0
 	}
 	return b
@@ -75,7 +75,7 @@ func BlockedKeys(m *Machine, name string, partition uint32, n int, visit func(Bl
 	if q.order != nil && q.order.Ordering == q.group.settings().Ordering {
 		lines = q.order.lines
 	}
-	q.eachBlockingFailure(func(s parkedSpan) {
+	eachBlockingFailure(q, func(s parkedSpan) {
 		for offset := s.first; offset < min(s.end, s.first+uint64(n)); offset++ {
 			waiting, _ := lines.Behind(offset)
 			visit(BlockedKey{offset, s.state.String(), true, waiting})

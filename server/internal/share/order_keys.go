@@ -48,12 +48,12 @@ func (t *acquirer) keysToRead(q *queue, p *Partition) *KeyRead {
 	o.cursor = max(o.cursor, p.Start) // the keys before that cannot be read
 	read := &KeyRead{Partition: q.partition, order: o, cursor: o.cursor}
 	if !o.knowsLocks {
-		read.Ranges = q.lockedRanges()
+		read.Ranges = o.lockedRanges()
 		o.knowsLocks = len(read.Ranges) == 0 || planted.Bug("locked keys not read")
 	}
 	read.knowsLocks = o.knowsLocks
 	switch {
-	case !o.knowsLocks && o.lockWithoutRecord != nil && q.isLocked(*o.lockWithoutRecord):
+	case !o.knowsLocks && o.awaitsUnknownLock():
 		q.group.atLimit = true
 		return nil
 	case !o.knowsLocks:
@@ -61,25 +61,25 @@ func (t *acquirer) keysToRead(q *queue, p *Partition) *KeyRead {
 		return nil
 	default:
 		read.Committed = o.readCommitted
-		next := q.unfinishedRanges(o.cursor, p.ReadableEnd(t.settings), 1)
+		next := o.unfinishedRanges(o.cursor, p.ReadableEnd(t.settings), 1)
 		o.full = false
 		if len(next) == 0 {
 			return nil
 		}
-		read.MaxKeys = q.roomInLines(next[0].First)
+		read.MaxKeys = o.roomInLines(next[0].First)
 		if read.MaxKeys == 0 {
 			o.full, q.group.atLimit = true, true
 			return nil
 		}
-		read.Ranges = q.unfinishedRanges(next[0].First, p.ReadableEnd(t.settings), read.MaxKeys)
+		read.Ranges = o.unfinishedRanges(next[0].First, p.ReadableEnd(t.settings), read.MaxKeys)
 	}
 	o.readUntil = now.Add(keyReadTime)
 	return read
 }
 
 // lockedRanges returns the partition's locked offsets.
-func (q *queue) lockedRanges() (locked []Range) {
-	for _, r := range q.inFlight {
+func (o *order) lockedRanges() (locked []Range) {
+	for _, r := range o.queue.inFlight {
 		if r.lock != nil {
 			locked = AppendRange(locked, Range{First: r.first, End: r.end})
 		}
@@ -95,14 +95,21 @@ func (q *queue) runAt(offset uint64) *inFlightRun {
 	return nil
 }
 
-func (q *queue) isLocked(offset uint64) bool {
-	return q.runAt(offset) != nil && q.runAt(offset).lock != nil
+// awaitsUnknownLock reports whether the offset whose key could not be read is still locked.
+func (o *order) awaitsUnknownLock() bool {
+	if o.lockWithoutRecord == nil {
+		return false
+	}
+	run := o.queue.runAt(*o.lockWithoutRecord)
+	return run != nil && run.lock != nil
 }
 
 // unfinishedRanges returns the first n ranges within [first, end) whose jobs hold their keys, including the new ones.
-func (q *queue) unfinishedRanges(first, end uint64, n int) (ranges []Range) {
+func (o *order) unfinishedRanges(first, end uint64, n int) (ranges []Range) {
+	q := o.queue
 	add := func(from, to uint64) {
-		if from, to = max(from, first), min(to, end); from < to {
+		from, to = max(from, first), min(to, end)
+		if from < to {
 			ranges = append(ranges, Range{First: from, End: to})
 		}
 	}
@@ -111,7 +118,7 @@ func (q *queue) unfinishedRanges(first, end uint64, n int) (ranges []Range) {
 	}
 	inFlight := len(ranges)
 	for i := q.parked.search(first); i < len(q.parked.spans) && len(ranges) < inFlight+n; i++ {
-		if s := q.parked.spans[i]; q.order.holdsKey(s.state) {
+		if s := q.parked.spans[i]; o.holdsKey(s.state) {
 			add(s.first, s.end)
 		}
 	}
@@ -121,10 +128,10 @@ func (q *queue) unfinishedRanges(first, end uint64, n int) (ranges []Range) {
 }
 
 // roomInLines returns how many offsets, from the given one on, may join the partition's lines at a time.
-func (q *queue) roomInLines(first uint64) int {
-	g, own := q.group, q.order.lines.Len()
+func (o *order) roomInLines(first uint64) int {
+	q, g, own := o.queue, o.queue.group, o.lines.Len()
 	// Failures that block their keys are never evicted, so their number is bounded here.
-	if first >= q.deliveredUpTo && q.order.BlockOnFailure && q.parked.failedRanges > minFailedRanges &&
+	if first >= q.deliveredUpTo && o.BlockOnFailure && q.parked.failedRanges > minFailedRanges &&
 		!g.hasRoomForFailedRanges(0) {
 		return 0
 	}
@@ -151,11 +158,11 @@ func LearnKeys(m *Machine, name string, read *KeyRead) (again bool) {
 	}
 	o.readUntil = time.Time{}
 	if o.knowsLocks {
-		q.learnUnfinished(read)
+		o.learnUnfinished(read)
 	} else {
-		q.learnLocked(read)
+		o.learnLocked(read)
 	}
-	q.chargeOrder()
+	o.charge()
 	if o.knowsLocks != read.knowsLocks || o.cursor != read.cursor {
 		q.group.wakeFetches()
 		return true
@@ -175,10 +182,9 @@ func (r *KeyRead) keyAt(offset uint64) (key keyorder.Key, found bool) {
 }
 
 // learnLocked starts the lines with the jobs that may be running. No offset was locked since the read began.
-func (q *queue) learnLocked(read *KeyRead) {
-	o := q.order
+func (o *order) learnLocked(read *KeyRead) {
 	var locked []OffsetKey
-	for _, r := range q.lockedRanges() {
+	for _, r := range o.lockedRanges() {
 		for offset := r.First; offset < r.End; offset++ {
 			key, found := read.keyAt(offset)
 			if !found {
@@ -198,8 +204,8 @@ func (q *queue) learnLocked(read *KeyRead) {
 }
 
 // learnUnfinished advances the cursor over the records of a read.
-func (q *queue) learnUnfinished(read *KeyRead) {
-	o := q.order
+func (o *order) learnUnfinished(read *KeyRead) {
+	q := o.queue
 	// The fetch that locks a queued offset without a record finishes it.
 	for _, s := range q.parked.find(o.cursor, read.ReadUpTo, func(s State) bool { return s == queued }) {
 		for offset := s.first; offset < s.end; offset++ {
@@ -210,7 +216,7 @@ func (q *queue) learnUnfinished(read *KeyRead) {
 	}
 	var toQueue []parkedSpan
 	for _, k := range read.Keys {
-		if q.join(k) {
+		if o.join(k) {
 			toQueue = appendSpan(toQueue, parkedSpan{first: k.Offset, end: k.Offset + 1, state: queued})
 		}
 	}
@@ -225,8 +231,9 @@ func (q *queue) learnUnfinished(read *KeyRead) {
 }
 
 // join adds a record to its line unless its job is finished, and reports whether its offset must become queued.
-func (q *queue) join(k OffsetKey) (mustQueue bool) {
-	o, state, run := q.order, q.parked.stateAt(k.Offset), q.runAt(k.Offset)
+func (o *order) join(k OffsetKey) (mustQueue bool) {
+	q := o.queue
+	state, run := q.parked.stateAt(k.Offset), q.runAt(k.Offset)
 	isNew := k.Offset >= q.deliveredUpTo
 	switch {
 	case o.outOfTurn[k.Offset]: // it has joined already
