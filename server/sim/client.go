@@ -173,7 +173,13 @@ func (c *client) addRandomBatch(r *request, p *partition) {
 		c.valuesSent++
 		// The value doubles as the unique name by which the checks recognize the record. Some are padded with zeros.
 		value := fmt.Sprintf("%d.%d", c.id, c.valuesSent)
-		if c.rng.IntN(c.plan.large) == 0 {
+		if p.isSchedule() {
+			records[i], value = someScheduled(c.world, value)
+			b.values = append(b.values, value)
+			c.world.sentAt[value] = c.now
+			continue
+		}
+		if c.rng.IntN(c.plan.records.large) == 0 {
 			value += fmt.Sprintf(":%0*d", c.rng.IntN(6000), 0)
 		}
 		b.values = append(b.values, value)
@@ -183,16 +189,16 @@ func (c *client) addRandomBatch(r *request, p *partition) {
 			records[i].Key = fmt.Appendf(nil, "key %d", c.rng.IntN(1+c.rng.IntN(40))) // some are common, some rare
 			if c.rng.IntN(4) == 0 {
 				records[i].Value = nil // a tombstone, whose name must go into a header
-				records[i].Headers = []batch.RecordHeader{{Key: []byte("name"), Value: []byte(value)}}
+				records[i].Headers = nameHeader(value)
 			}
 		}
 	}
 	b.body = batch.Append(nil, records, 1+c.now.Milliseconds())
 	b.records = records
 	// Compress only half of the batches, so that segments still fill up.
-	if c.plan.codec != batch.CodecNone && c.rng.IntN(2) == 0 {
+	if c.plan.records.codec != batch.CodecNone && c.rng.IntN(2) == 0 {
 		var err error
-		if b.body, err = batch.Compress(nil, b.body, c.plan.codec); err != nil {
+		if b.body, err = batch.Compress(nil, b.body, c.plan.records.codec); err != nil {
 			c.failRun("%v", err)
 		}
 	}

@@ -3,6 +3,7 @@ package sim
 import (
 	"reflect"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -24,7 +25,13 @@ func requireCoverage(t *testing.T, profile string, counters ...string) {
 	const minSeeds, maxSeeds = 10, 500
 	for seed := uint64(1); seed <= maxSeeds; seed++ {
 		stats := reflect.ValueOf(run(t, profile, seed).Stats)
-		counters = slices.DeleteFunc(counters, func(name string) bool { return stats.FieldByName(name).Int() > 0 })
+		counters = slices.DeleteFunc(counters, func(name string) bool {
+			counter := stats
+			for field := range strings.SplitSeq(name, ".") {
+				counter = counter.FieldByName(field)
+			}
+			return counter.Int() > 0
+		})
 		if len(counters) == 0 && seed >= minSeeds {
 			t.Logf("ran %d seeds", seed)
 			return
@@ -46,6 +53,15 @@ func TestShareGroups(t *testing.T) {
 		"Acceptances", "Rejections", "Renewals", "Results", "DeadLetters", "Exhausted", "Gaps", "ReleasedUnread",
 		"SkippedAborts", "RefusedAcks", "LockedReloads", "CleanedReloads", "Rebootstraps",
 		"Delays", "Redrives", "RestoredReceipts")
+}
+
+func TestOrderByKey(t *testing.T) {
+	requireCoverage(t, "ordered-groups", "Jobs.Predecessors", "Jobs.FailedPredecessors", "Redrives", "RestoredReceipts")
+}
+
+func TestScheduledRecords(t *testing.T) {
+	requireCoverage(t, "schedules",
+		"Jobs.FiredFromTransactions", "Jobs.OvertakenFirings", "Jobs.DeletedTargets", "Jobs.ResumedSchedules")
 }
 
 func TestTransactions(t *testing.T) {

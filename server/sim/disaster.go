@@ -259,7 +259,7 @@ func (w *world) inheritRemovals(old *model, survivor *node) {
 	// Suppose that compaction has removed a share group's old state record, and the newer one is now lost. The group's
 	// state is then gone, so the workers switch to groups that were not used before.
 	if survivor.lastDurable < old.lastCommitted {
-		w.firstShareGroup = activeShareGroups
+		w.firstShareGroup += activeShareGroups
 	}
 }
 

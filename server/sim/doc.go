@@ -27,7 +27,11 @@
 // exhausted epochs, the expiry of ids, or memory limits.
 //
 // Some seeds run share groups (KIP-932): workers.go has the clients, and queues.go the model. These runs do not cover
-// heartbeats, changes of settings, or offset resets by an administrator.
+// heartbeats, changes of settings, or offset resets by an administrator. Some of them order the jobs by key, which
+// order.go checks.
+//
+// Some seeds schedule records: schedules.go has the clients, and firings.go the checks. These runs do not cover
+// permissions, quotas, memory limits, or the requests that list and cancel records.
 //
 // Some seeds import topics from another system: imports.go has the source data and the importers. These runs do not
 // check that the operations on an imported partition are linearizable.

@@ -20,7 +20,7 @@ type Stats struct {
 	// Messages between nodes.
 	Messages, LostMessages, DuplicatedMessages, DelayedMessages int
 
-	Loaded, FailedLoads int // messages whose entries had to be read from the log
+	Loads struct{ Total, Failed int } // messages whose entries had to be read from the log
 
 	// Injected faults.
 	Crashes, Kills, Stops, Pauses, DiskErrors, FullDisks            int
@@ -84,6 +84,8 @@ type Stats struct {
 	SkippedAborts                                 int // aborted, and never delivered
 	RefusedAcks                                   int // partitions whose acknowledgements were refused
 	LockedReloads                                 int // Reloads in which existing locks had to be kept
+
+	Jobs JobStats
 
 	// Transactions.
 	TxnCommits, TxnAborts, TxnTimeouts int // transactions, by how they ended
@@ -369,9 +371,26 @@ func (w *world) partition(rng *stream) {
 }
 
 // Add adds the counters of o to s.
-func (s *Stats) Add(o *Stats) {
-	to, from := reflect.ValueOf(s).Elem(), reflect.ValueOf(o).Elem()
-	for i := range to.NumField() {
-		to.Field(i).SetInt(to.Field(i).Int() + from.Field(i).Int())
+func (s *Stats) Add(o *Stats) { addCounters(reflect.ValueOf(s).Elem(), reflect.ValueOf(o).Elem()) }
+
+// addCounters adds a counter, or each counter of a struct, to another.
+func addCounters(to, from reflect.Value) {
+	if to.Kind() != reflect.Struct {
+		to.SetInt(to.Int() + from.Int())
+		return
 	}
+	for i := range to.NumField() {
+		addCounters(to.Field(i), from.Field(i))
+	}
+}
+
+// JobStats is the part of [Stats] that concerns scheduled records and order by key.
+type JobStats struct {
+	Fired, FiredFromTransactions int
+	OvertakenFirings             int // entries that were refused because the schedule topic had grown
+	DeletedTargets               int
+	ResumedSchedules             int // after a restore had paused them
+
+	// The earlier jobs with the key of a delivered one that were accepted, and those that had failed.
+	Predecessors, FailedPredecessors int
 }

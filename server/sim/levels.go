@@ -46,6 +46,9 @@ func (w *world) drawVersion() version {
 
 // lowestLevel returns the highest format level of the oldest version that the run may use.
 func (w *world) lowestLevel() catalog.Level {
+	if w.plan.schedules || w.plan.groups == orderedShareGroups {
+		return catalog.SafeDefaultsLevel
+	}
 	if w.plan.upgrades && w.plan.oldVersions {
 		return catalog.FirstLevel
 	}
@@ -117,6 +120,14 @@ func (n *node) raiseLevel(level catalog.Level) {
 			n.stats.Raises++
 		}
 	})
+}
+
+// raiseForJobs makes the leader n raise the format level if scheduled records or order by key need that, as they do after
+// a disaster that has struck before the first level was committed.
+func raiseForJobs(n *node) {
+	if needed := n.lowestLevel(); needed > catalog.MinLevel && n.core.Catalog().Level() < needed {
+		n.inCore(func() { n.raiseLevel(needed) })
+	}
 }
 
 // isTooOld reports whether err has stopped the node because its version is too old for the log.

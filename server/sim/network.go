@@ -66,7 +66,7 @@ func (n *node) loadAndSend(m *core.Message) {
 			n.failRun("node %d: message %+v: %v", n.id, loaded, err)
 		}
 		release()
-		n.stats.Loaded++
+		n.stats.Loads.Total++
 		// For coverage statistics, count the messages that copy a part of the log with aborted or open transactions.
 		if s := onWire.Stored; s != nil && n.hasTransactions() {
 			if n.findUncommitted(m.FirstIndex, s.ThroughIndex) != nil {
@@ -77,7 +77,7 @@ func (n *node) loadAndSend(m *core.Message) {
 	}
 	if err != nil {
 		n.tracef("%d: %v", n.id, err)
-		n.stats.FailedLoads++
+		n.stats.Loads.Failed++
 		// A new generation drops the messages to the same node that are queued behind m.
 		n.sendQueues[m.To].generation++
 		n.core.LoadFailed(m, err)

@@ -20,7 +20,7 @@ type plan struct {
 	workloads
 	faults
 	slowness
-	recordPlan
+	records recordPlan
 	sitePlan
 	bucket bucketPlan // used only with workloads.backup
 
@@ -52,12 +52,18 @@ type recordPlan struct {
 type workloads struct {
 	groups       groupKind
 	transactions bool
+	schedules    bool // scheduled records
 	imports      bool
 	backup       bool // continuous backup to a bucket
 	tiering      bool // has no effect without backup
 	direct       bool // direct topics; has no effect without tiering
 	upgrades     bool // the nodes get other versions, and the operator raises the format level
 	oldVersions  bool // with upgrades, the nodes also get versions from before catalog.MinLevel
+}
+
+// hasShareGroups reports whether the run has share groups, with or without order by key.
+func (w workloads) hasShareGroups() bool {
+	return w.groups == shareGroups || w.groups == orderedShareGroups
 }
 
 // groupKind selects which kind of consumer or share groups a run exercises.
@@ -68,6 +74,7 @@ const (
 	classicGroups
 	consumerGroups // with the consumer protocol (KIP-848)
 	shareGroups
+	orderedShareGroups // with order by key
 )
 
 // faults has the frequency of each kind of fault. A frequency of 0 means never.
@@ -127,8 +134,11 @@ func (w *world) drawPlan() plan {
 	} else if p.slowness != (slowness{}) && w.random("plan of a steady run").IntN(5) == 0 {
 		p.removeFaults()
 	}
-	if p.groups == shareGroups {
+	if p.hasShareGroups() {
 		p.imports = false
+	}
+	if p.schedules && p.nodes%2 == 0 {
+		p.wrongClocks = 0 // half of the clocks could be slow, which delays the records
 	}
 	if p.nodes == 1 && p.bitFlips > 0 {
 		// A single node cannot repair corrupt entries, so the simulator could not predict what a rebuilt cluster
@@ -166,7 +176,7 @@ func (w *world) drawCluster() plan {
 		startWithin:   time.Duration(r.IntN(3000)) * time.Millisecond,
 		networkDelay:  time.Duration(1+r.IntN(50)) * time.Millisecond,
 		writeTime:     time.Duration(1+r.IntN(40)) * time.Millisecond,
-		recordPlan:    recordPlan{large: pick(r, 2, 5, 20)},
+		records:       recordPlan{large: pick(r, 2, 5, 20)},
 		driftPercent:  r.IntN(20),
 		sharedEntries: r.IntN(3) == 0,
 		nodeSettings: nodeSettings{
@@ -176,7 +186,7 @@ func (w *world) drawCluster() plan {
 			maxCleaningDelay: pick(r, 0, 0, minCleaningDelay, 3*minCleaningDelay),
 		},
 	}
-	p.codec = pick(w.random("plan of the codec"), batch.CodecNone, batch.CodecNone, batch.CodecNone, batch.CodecLZ4)
+	p.records.codec = pick(w.random("plan of the codec"), batch.CodecNone, batch.CodecNone, batch.CodecNone, batch.CodecLZ4)
 	p.quorum = p.nodes/2 + 1
 	if r.IntN(5) == 0 {
 		p.quorum += r.IntN(p.nodes - p.quorum + 1)
@@ -199,7 +209,7 @@ func (w *world) drawCluster() plan {
 func (w *world) drawWorkloads() workloads {
 	seed := w.opts.Seed
 	r := w.random("plan of the workloads")
-	return workloads{
+	drawn := workloads{
 		groups:       []groupKind{classicGroups, consumerGroups, noGroups, shareGroups}[seed%4],
 		transactions: slices.Contains([]uint64{0, 2, 6, 10, 15}, seed%16),
 		backup:       seed%3 == 0,
@@ -209,6 +219,13 @@ func (w *world) drawWorkloads() workloads {
 		oldVersions:  w.random("plan of the old versions").IntN(4) == 0, // rarely, because appends then often wait
 		direct:       r.IntN(3) > 0,
 	}
+	if jobs := w.random("plan of the jobs"); !drawn.upgrades { // both features need a recent format level
+		drawn.schedules = jobs.IntN(4) == 0
+		if drawn.groups == shareGroups && jobs.IntN(3) > 0 {
+			drawn.groups = orderedShareGroups
+		}
+	}
+	return drawn
 }
 
 // drawFaults chooses a random frequency for each kind of fault. It turns about half of the kinds off (0), because one

@@ -22,8 +22,12 @@ var profiles = map[string]func(*plan){
 	"consumer-groups": func(p *plan) { p.workloads = workloads{groups: consumerGroups} },
 	"share-groups":    func(p *plan) { p.workloads = workloads{groups: shareGroups, transactions: p.transactions} },
 	"transactions":    func(p *plan) { p.workloads = workloads{transactions: true} },
-	"bucket":          func(p *plan) { p.backup = true },
-	"disaster":        func(p *plan) { p.disasterAt = cmp.Or(p.disasterAt, 15*time.Second) },
+	"ordered-groups":  func(p *plan) { p.workloads = workloads{groups: orderedShareGroups, transactions: p.transactions} },
+	"schedules": func(p *plan) {
+		p.workloads = workloads{schedules: true, transactions: p.transactions, backup: p.backup}
+	},
+	"bucket":   func(p *plan) { p.backup = true },
+	"disaster": func(p *plan) { p.disasterAt = cmp.Or(p.disasterAt, 15*time.Second) },
 	"second-site": func(p *plan) {
 		if p.standbys > 0 {
 			return
@@ -105,6 +109,18 @@ var profiles = map[string]func(*plan){
 		p.clients = 1
 	},
 	"share-timeouts": func(p *plan) { p.focus(1, workloads{groups: shareGroups, transactions: true}, faults{}) },
+
+	// Leaders build their lines of keys again and again, while jobs are locked and fetches stall.
+	"ordered-failover": func(p *plan) { p.focus(3, workloads{groups: orderedShareGroups}, failovers) },
+
+	// One leader lasts for the whole run, so no new one makes up for a scheduled record that it has forgotten.
+	"schedule-races": func(p *plan) { p.focus(1, workloads{schedules: true, transactions: true}, faults{stall: 100}) },
+	// Leaders change while their firings are in flight.
+	"schedule-failover": func(p *plan) { p.focus(3, workloads{schedules: true, transactions: p.transactions}, failovers) },
+	// A node restarts with a clock that is years ahead, while another one is down.
+	"schedule-clocks": func(p *plan) {
+		p.focus(3, workloads{schedules: true}, faults{wrongClocks: 2 * time.Second, kills: 2 * time.Second})
+	},
 
 	// Nodes restart, or get a state transfer, while the log has aborted batches.
 	"transaction-failover": func(p *plan) {

@@ -159,11 +159,12 @@ func newShareActivity() shareActivity {
 
 // lock models a worker's acquisition lock on one record of a share group, within one leader's term.
 type lock struct {
+	job       job
 	holder    share.Holder
 	until     time.Duration
 	delivered bool
-	// rivals are the other locks that existed on the same record at the same time as this one. The run fails if the
-	// record is delivered both under this lock and under a rival.
+	// rivals are the other locks that existed at the same time as this one on the same record or, with order by key, on
+	// the same key. The run fails if both this lock and a rival lead to a delivery.
 	rivals []*lock
 }
 
@@ -193,7 +194,8 @@ func (n *node) addLocks(req *shareRequest, h share.Holder, deliveries []share.De
 			// Drop expired locks. The remaining ones are rivals of the new lock: only one of them may lead to a
 			// delivery.
 			n.endLocks(j, func(l *lock) bool { return n.now >= l.until })
-			l := &lock{holder: h, until: n.now + settings.LockDuration, rivals: slices.Clone(n.locks[j])}
+			l := &lock{job: j, holder: h, until: n.now + settings.LockDuration}
+			l.rivals = slices.Concat(n.locks[j], locksOfKey(n, j))
 			for _, rival := range l.rivals {
 				rival.rivals = append(rival.rivals, l)
 			}
@@ -259,11 +261,15 @@ func (n *node) checkDeliveries(req *shareRequest, partition uint32, locked []sha
 		}
 		// Rivals are other locks that existed on the record at the same time. Only one of them may lead to a delivery.
 		if i := slices.IndexFunc(l.rivals, func(o *lock) bool { return o.delivered }); i >= 0 {
+			if other := l.rivals[i].job; other != j {
+				n.failRun("node %d delivers %v while offset %d with the same key is locked", n.id, j, other.offset)
+			}
 			n.failRun("%v has two holders on node %d: %v and %v", j, n.id, l.rivals[i].holder, l.holder)
 		}
 		l.delivered = true
 		// The record must not have had a durable lock, or a pending retry delay.
 		n.checkUnreserved(req, j)
+		checkTurn(n, req, j)
 	}
 	n.stats.Deliveries += len(got)
 	return got

@@ -92,6 +92,14 @@ func (b brokerNode) readIndex(submit func(*core.Core, *core.ReadIndex)) (end uin
 
 // Append appends a as a log entry of its own, and suspends the calling task until the outcome is known.
 func (b brokerNode) Append(_ context.Context, a *core.Append) error {
+	if len(a.Batches) > 0 { // of the simulated code, only package schedule appends batches in this way
+		return appendFiring(b, a)
+	}
+	return b.appendAndWait(a)
+}
+
+// appendAndWait is Append for an entry whose records have their names.
+func (b brokerNode) appendAndWait(a *core.Append) error {
 	done := make(chan error, 1)
 	b.n.appendAt(gather.AnyTerm, a, func(a *core.Append) { done <- a.Err })
 	return b.n.await(done)
@@ -136,34 +144,43 @@ func (b brokerNode) AppendRecordsAt(term uint64, r gather.Records, next gather.N
 // coordinator's new state, and the others have workers' results or dead letters. AppendAt re-encodes the batches with a
 // unique name in each record, so that the simulator can track them. It occasionally makes the append fail.
 func (b brokerNode) AppendAt(term uint64, a *core.Append, done func(*core.Append)) {
-	var bodies [][]byte
-	var ops []*history.Operation
-	// The batches follow the space that is reserved for the entry's header.
-	rest := a.Data[core.Headroom(len(a.Batches)):]
-	for i := range a.Batches {
-		row := &a.Batches[i]
-		name := b.nameOutputs
+	ops := b.rename(a, func(i int, records []batch.Record) []string {
 		if i == 0 {
-			name = b.nameChange
+			return b.nameChange(records)
 		}
-		body, names := b.withNames(rest[:row.Length], name)
-		rest = rest[row.Length:]
-		row.Checksum = batch.Checksum(body)
-		bodies = append(bodies, body)
-		ops = append(ops, b.recordAppend(row.Partition, names))
-	}
+		return b.nameOutputs(records)
+	})
 	if b.n.random("refused results").faultOneIn(15) {
 		// As if the topic had been deleted: the core refuses the entry, and the coordinator reloads its state.
 		a.Batches[1].Partition = math.MaxUint32
 	}
-	named := core.NewAppend(a.Batches, bodies...)
-	a.Batches, a.Data = named.Batches, named.Data
 	b.n.appendAt(term, a, func(a *core.Append) {
 		for i, op := range ops {
 			b.recordOutcome(op, a.Batches[i].BaseOffset, cmp.Or(a.Err, a.Batches[0].Err))
 		}
 		done(a)
 	})
+}
+
+// rename re-encodes the batches of a with the names that addNames gives to the records of the batch with index i. It
+// returns an operation of the linearizability check for each batch.
+func (b brokerNode) rename(
+	a *core.Append, addNames func(i int, records []batch.Record) []string,
+) (ops []*history.Operation) {
+	var bodies [][]byte
+	// The batches follow the space that is reserved for the entry's header.
+	rest := a.Data[core.Headroom(len(a.Batches)):]
+	for i := range a.Batches {
+		row := &a.Batches[i]
+		body, names := b.withNames(rest[:row.Length], func(records []batch.Record) []string { return addNames(i, records) })
+		rest = rest[row.Length:]
+		row.Checksum = batch.Checksum(body)
+		bodies = append(bodies, body)
+		ops = append(ops, b.recordAppend(row.Partition, names))
+	}
+	named := core.NewAppend(a.Batches, bodies...)
+	a.Batches, a.Data = named.Batches, named.Data
+	return ops
 }
 
 // withNames decodes a batch, lets addNames put an identifying header into each record, and returns the re-encoded batch
@@ -219,8 +236,13 @@ func (b brokerNode) nameOutputs(records []batch.Record) (names []string) {
 func (b brokerNode) giveName(prefix string, r *batch.Record) string {
 	name := fmt.Sprint(prefix, len(b.n.sentAt))
 	b.n.sentAt[name] = b.n.now
-	r.Headers = append([]batch.RecordHeader{{Key: []byte("name"), Value: []byte(name)}}, r.Headers...)
+	r.Headers = append(nameHeader(name), r.Headers...)
 	return name
+}
+
+// nameHeader returns the headers of a record whose value cannot be its name.
+func nameHeader(name string) []batch.RecordHeader {
+	return []batch.RecordHeader{{Key: []byte("name"), Value: []byte(name)}}
 }
 
 // recordAppend records the start of an append by the coordinator for the linearizability check.

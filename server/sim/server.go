@@ -17,6 +17,7 @@ import (
 	"github.com/zue-log/zue/server/internal/coordinator"
 	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/limit"
+	"github.com/zue-log/zue/server/internal/schedule"
 	"github.com/zue-log/zue/server/internal/settings"
 	"github.com/zue-log/zue/server/internal/txn"
 	"github.com/zue-log/zue/storage"
@@ -39,7 +40,7 @@ type server struct {
 	refusal          error // for internal topics
 	refusalOfRecords error // for users' topics
 
-	// The remaining fields are set only in runs with groups or transactions.
+	// The remaining fields are set only in runs with groups, transactions or scheduled records.
 	broker      *broker.Broker
 	coordinator *coordinator.Coordinator
 	machine     *txn.Machine // the coordinator's newest state machine, which may be loading or discarded
@@ -48,11 +49,11 @@ type server struct {
 	locks       map[job][]*lock // the share group locks of that term; they may have expired
 }
 
-// startServer creates a new process's append queue and, if the run has groups or transactions, its broker and
-// coordinator.
+// startServer creates a new process's append queue and, if the run has groups, transactions or scheduled records, its
+// broker and the services on top of it.
 func (n *node) startServer() {
 	n.server = &server{}
-	if n.plan.groups == noGroups && !n.hasTransactions() {
+	if n.plan.groups == noGroups && !n.hasTransactions() && !n.plan.schedules {
 		return
 	}
 	const plenty = 1 << 30 // a wait for memory would block the simulation
@@ -74,10 +75,14 @@ func (n *node) startServer() {
 			Members:      plenty,
 			Offsets:      plenty,
 			Transactions: plenty,
+			Scheduled:    plenty,
 		}),
 		Logger: slog.New(slog.DiscardHandler),
 	})
 	n.coordinator = coordinator.New(n.broker, brokerNode{n: n}, coordinator.Options{Observer: observer{n}})
+	if n.plan.schedules {
+		schedule.New(n.broker, schedule.Options{Clocks: brokerNode{n: n}.Clocks, Tick: scheduleTick})
+	}
 }
 
 // serve runs a request handler as a new task on the node, with an administrator's permissions. purpose describes the
@@ -131,6 +136,7 @@ func (w *world) setUpGroup(topic catalog.Change, group string, settings map[stri
 			return
 		}
 		w.after(time.Second, try)
+		raiseForJobs(n)
 		n.inCore(func() { n.append(core.NewChanges(topic), func(*core.Append) {}) })
 		n.serve(nil, func(caller *broker.Caller) {
 			_, err := broker.Call(caller, api.AlterGroup, api.GroupChange{Group: group, Settings: settings})
@@ -179,7 +185,7 @@ func (n *node) updateRole() {
 }
 
 // propose takes the queued appends that have lingered long enough, and proposes them to the replication core.
-func (n *node) propose() { gather.Propose(n.core, n.appends.Take(n.clock()), n.plan.codec) }
+func (n *node) propose() { gather.Propose(n.core, n.appends.Take(n.clock()), n.plan.records.codec) }
 
 // scheduleRound sets a timer that proposes the queued appends to Raft. A real node waits up to a millisecond, so that
 // several appends can share one log entry. Simulated clients rarely send that close together, so runs with

@@ -54,7 +54,7 @@ func (b *bucketService) startTiering() {
 // alterTiering changes the tiering of a random topic. Mostly, it turns tiering on.
 func (b *bucketService) alterTiering(rng *stream) {
 	topics := slices.DeleteFunc(listTopics(b.catalog.Reader()), func(t catalog.Topic) bool {
-		return t.Name == offsetsTopic || t.Name == tableTopic || t.Name == fixedTopic
+		return t.Name == offsetsTopic || t.Name == tableTopic || t.Name == fixedTopic || isTimed(t.Name)
 	})
 	leader, _, ok := b.leader()
 	if !ok || len(topics) == 0 {

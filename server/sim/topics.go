@@ -243,8 +243,12 @@ func (w *world) addRecords(e *storage.Entry) error {
 			return err
 		}
 	}
+	added := w.records[len(w.records)-int(global-e.Offset):]
 	if w.hasShareGroups() {
-		w.addJobs(w.records[len(w.records)-int(global-e.Offset):])
+		w.addJobs(added)
+	}
+	if w.plan.schedules {
+		checkFirings(w, added)
 	}
 	return nil
 }
@@ -316,8 +320,8 @@ func (c *client) somePartition() *partition {
 		from = c.partitions
 	}
 	p := from[c.rng.IntN(len(from))]
-	if p.topic == offsetsTopic || p.topic == fixedTopic {
-		return c.modelOf(0) // only groups use these topics
+	if p.topic == offsetsTopic || p.topic == fixedTopic || isTimed(p.topic) {
+		return c.modelOf(0) // these topics belong to other workloads
 	}
 	return p
 }
@@ -383,7 +387,8 @@ func (c *client) trim() {
 func (c *client) changeTopics() {
 	change := catalog.Change{Op: catalog.Create, Partitions: uint32(1 + c.rng.IntN(3)), Settings: c.someSettings()}
 	existing := slices.DeleteFunc(listTopics(c.world.catalog.Reader()), func(t catalog.Topic) bool {
-		return t.Name == offsetsTopic || t.Name == tableTopic || t.Name == outputTopic || t.Name == fixedTopic
+		return t.Name == offsetsTopic || t.Name == tableTopic || t.Name == outputTopic || t.Name == fixedTopic ||
+			isTimed(t.Name)
 	})
 	var topic catalog.Topic
 	if len(existing) > 0 {

@@ -21,6 +21,7 @@ import (
 const (
 	// activeShareGroups is the number of share groups that have workers at one time.
 	activeShareGroups = 2
+	shareGroupsPerSet = 2 * activeShareGroups
 	workersPerGroup   = 2
 	// poisonInterval simulates records that no worker can process. While faults are injected, workers always release a
 	// record whose offset is a multiple of this number.
@@ -29,10 +30,10 @@ const (
 	outputTopic = "outputs"
 )
 
-// shareSettings has the settings of the four simulated share groups, by group number. The workers begin in groups 0
+// shareSettings has the settings of the simulated share groups, by group number. The workers begin in groups 0
 // and 1. Rebuilding a lost cluster may damage the state of these groups. The workers then switch to groups 2 and 3,
-// which have the same settings.
-var shareSettings = slices.Repeat([]share.Settings{
+// which have the same settings. A run with order by key uses one of the later sets of four groups instead.
+var shareSettings = withOrderings(slices.Repeat([]share.Settings{
 	{
 		LockDuration:  2 * time.Second,
 		Backoff:       share.Backoff{First: 200 * time.Millisecond},
@@ -42,7 +43,7 @@ var shareSettings = slices.Repeat([]share.Settings{
 		DeadLetters:   share.DeadLetterSettings{Topic: outputTopic},
 	},
 	{LockDuration: 5 * time.Second, DeliveryLimit: 5, MaxLocks: 200},
-}, 2)
+}, 2))
 
 func shareGroupName(number int) string { return "q" + strconv.Itoa(number) }
 
@@ -59,6 +60,12 @@ func settingValues(s share.Settings) map[string]*string {
 	if s.ReadCommitted {
 		values["share.isolation.level"] = new("read_committed")
 	}
+	if s.Ordering.ByKey {
+		values["share.order.by.key"] = new("true")
+	}
+	if s.Ordering.ByKey && !s.Ordering.BlockOnFailure {
+		values["share.order.on.failure"] = new("continue")
+	}
 	if s.DeadLetters.Topic != "" {
 		values["errors.deadletterqueue.topic.name"] = &s.DeadLetters.Topic
 		values["errors.deadletterqueue.copy.record.enable"] = new("true")
@@ -67,7 +74,7 @@ func settingValues(s share.Settings) map[string]*string {
 }
 
 // hasShareGroups reports whether the run exercises share groups.
-func (w *world) hasShareGroups() bool { return w.plan.groups == shareGroups }
+func (w *world) hasShareGroups() bool { return w.plan.hasShareGroups() }
 
 // shareGroup is a share group with workers.
 type shareGroup struct {
@@ -123,7 +130,7 @@ func (g *shareGroup) start(w *world) {
 // sharePartitions returns the partitions that the share groups read.
 func (n *node) sharePartitions() (sources []broker.PartitionRef) {
 	for _, t := range listTopics(n.core.Catalog()) {
-		if t.Name == offsetsTopic || t.Name == outputTopic {
+		if t.Name == offsetsTopic || t.Name == outputTopic || isTimed(t.Name) {
 			continue
 		}
 		for i := range t.Partitions {
@@ -178,6 +185,7 @@ func (c *client) audit(g *shareGroup) {
 	c.findLeader()
 	c.ask(func(n *node, respond func(func())) {
 		n.serve(nil, func(caller *broker.Caller) {
+			unblockKeys(n, caller, g.number)
 			n.auditQueues(caller, g)
 			respond(c.done)
 		})

@@ -146,6 +146,9 @@ func Run(o Options) (r Result, err error) {
 func (w *world) run() {
 	w.plan = w.drawPlan()
 	w.tracef("plan %+v", w.plan)
+	if w.plan.groups == orderedShareGroups {
+		w.firstShareGroup = shareGroupsPerSet * (1 + w.random("orderings").IntN(2))
+	}
 	w.startBucket()
 	for id := range w.plan.nodes {
 		w.nodes = append(w.nodes, w.newNode(core.NodeID(id+1)))
@@ -166,7 +169,7 @@ func (w *world) run() {
 	w.checkFailover()
 }
 
-// startClients starts the ordinary clients, and any group members, share group workers and importers of the run.
+// startClients starts the ordinary clients, and any group members, workers, importers and schedules of the run.
 func (w *world) startClients() {
 	for range w.plan.clients {
 		c := &client{world: w, rng: w.random("clients"), id: len(w.clients), producerID: noProducerID}
@@ -176,6 +179,7 @@ func (w *world) startClients() {
 	w.startMembers()
 	w.startWorkers()
 	w.startImporters()
+	startSchedules(w)
 }
 
 // maxEvents is the number of events after which a run is considered livelocked. It is far more than a run needs.

@@ -242,6 +242,6 @@ func (o *options) runWorker(ctx context.Context, executable string, i uint64, ou
 func printStats(w io.Writer, s *sim.Stats) {
 	v := reflect.ValueOf(*s)
 	for i := range v.NumField() {
-		fmt.Fprintf(w, "%22s  %v\n", v.Type().Field(i).Name, v.Field(i).Interface())
+		fmt.Fprintf(w, "%22s  %+v\n", v.Type().Field(i).Name, v.Field(i).Interface())
 	}
 }
