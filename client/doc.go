@@ -33,6 +33,8 @@
 // partitions atomically, and an [AtomicProducer] pipelines and retries such appends. [Client.TailInOrder] reads several
 // topics in the order in which their records were appended, and [Client.Log] gives access to the whole log.
 //
+// [Topic.Schedule] stores records that the cluster appends at a later time, unless [Topic.CancelScheduled] cancels them.
+//
 // [Client.AlterTopics] changes how long records are kept, and [Partition.Trim] removes the oldest records of a
 // partition. If records are removed before a Tail has read them, it skips them: see [TailOptions.Skipped].
 //

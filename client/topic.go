@@ -26,6 +26,8 @@ type Topic struct {
 	refreshedAt atomic.Int64 // time of the last look-up, in ms since the Unix epoch
 	refreshing  atomic.Bool
 	roundRobin  atomic.Uint32 // chooses the next partition for a null key
+
+	schedule atomic.Pointer[Partition] // of the schedule topic; nil until [Topic.Schedule] needs it
 }
 
 const (

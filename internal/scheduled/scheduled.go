@@ -4,6 +4,7 @@ package scheduled
 
 import (
 	"bytes"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"strconv"
@@ -48,6 +49,29 @@ type Record struct {
 	// At is when the record is due, in milliseconds since 1970.
 	At        int64
 	Partition int32
+}
+
+// New returns a record that is due at a time, in the partition that its key chooses. If id is empty, it gets a random one.
+func New(r batch.Record, id string, at time.Time) (Record, error) {
+	if id == "" {
+		id = rand.Text()
+	}
+	millis, err := Millis(at)
+	if err != nil {
+		return Record{}, fmt.Errorf("the time %s: %w", at.UTC().Format(time.RFC3339), err)
+	}
+	return Record{Record: r, ID: []byte(id), At: millis, Partition: AnyPartition}, CheckID([]byte(id))
+}
+
+// ParseTime parses a time that a user has chosen for a record. zone is as for [units.ParseInstant].
+func ParseTime(text string, zone *time.Location) (time.Time, error) {
+	at, err := units.ParseInstant(text, zone)
+	if err == nil {
+		_, err = Millis(at)
+	} else if _, notDuration := units.ParseDuration(text); notDuration == nil {
+		err = errors.New("is a duration, but must be a time: give it as the delay")
+	}
+	return at, err
 }
 
 // Millis converts a time for [Record.At]. It rounds up, so that no record is early.

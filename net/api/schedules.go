@@ -9,6 +9,9 @@ const ScheduleSuffix = ".zue-schedule"
 // ScheduleSetting is the topic setting that makes a topic with [ScheduleSuffix] a schedule topic.
 const ScheduleSetting = "schedule.enable"
 
+// MaxScheduled is the maximum number of records that one request lists or cancels.
+const MaxScheduled = 1000
+
 // OpenSchedule prepares a producer to schedule records for a topic. It requires the write permission on that topic and on
 // its schedule topic. If there is no schedule topic yet, it creates one, which requires the create permission.
 var OpenSchedule = Op[ScheduleName, OpenedSchedule]{
