@@ -105,7 +105,7 @@ func TestWrongUsageExitsWith2AndShowsAnExample(t *testing.T) {
 		want string
 	}{
 		{[]string{}, "missing: <command>"},
-		{[]string{"delete", "h", "1"}, `unknown command "delete": must be append, backup, bench, can-i, clients, cluster, completion, config, consume, doctor, get, grant, group, import, login, logout, produce, profile, quota, read, revoke, role, schema, slow, status, token, topic, transaction, user, version or work`},
+		{[]string{"delete", "h", "1"}, `unknown command "delete": must be append, backup, bench, can-i, clients, cluster, completion, config, consume, doctor, get, grant, group, import, login, logout, produce, profile, quota, read, revoke, role, schedule, schema, slow, status, token, topic, transaction, user, version or work`},
 		{[]string{"append"}, "missing: <host> <port> <key> <value>"},
 		{[]string{"append", "h", "1", "k"}, "missing: <value>"},
 		{[]string{"append", "h", "1", "k", "v", "w"}, `too many arguments, from "w" on`},

@@ -28,7 +28,7 @@ func TestFlagsReferencePage(t *testing.T) {
 	root := newRoot(new(cli.App))
 	records, admin := flagsHead+reference.Command(root), adminFlagsHead
 	for _, cmd := range root.Commands() {
-		if slices.Contains([]string{"append", "bench", "consume", "get", "produce", "read", "work"}, cmd.Name()) {
+		if slices.Contains([]string{"append", "bench", "consume", "get", "produce", "read", "schedule", "work"}, cmd.Name()) {
 			records += reference.Commands(cmd)
 		} else {
 			admin += reference.Commands(cmd)

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strconv"
 	"strings"
@@ -12,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
 
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/storage/batch"
 )
@@ -113,7 +115,14 @@ func (im *Importer) planTopics(ctx context.Context, s *snapshot, plan *Plan) err
 	for _, t := range slices.Clone(s.topics) {
 		wanted := settings[t.name]
 		if !t.existsInZue() {
-			_, err := im.settings.validate(ctx, t.name, len(t.partitions), wanted.accepted)
+			trial := wanted.accepted
+			if target, isSchedule := strings.CutSuffix(t.name, api.ScheduleSuffix); isSchedule {
+				if slices.ContainsFunc(s.topics, func(t *topic) bool { return t.name == target }) {
+					trial = maps.Clone(trial)
+					trial[api.ScheduleSetting] = "false" // Zue does not have the target yet
+				}
+			}
+			_, err := im.settings.validate(ctx, t.name, len(t.partitions), trial)
 			if refused, ok := errors.AsType[*refusal](err); ok {
 				// skipTopic cannot fail for a *conflict.
 				_ = s.skipTopic(&conflict{t.name, "Zue refuses it: " + refused.message})

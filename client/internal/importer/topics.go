@@ -17,6 +17,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 )
 
@@ -112,6 +113,9 @@ func (c *settingsCheck) check(ctx context.Context, configs []kadm.Config) (topic
 	// Zue refuses a topic as a whole, so add the settings one at a time to learn which ones it refuses.
 	result := topicSettings{accepted: client.Settings{}}
 	for _, name := range slices.Sorted(maps.Keys(wanted)) {
+		if name == api.ScheduleSetting { // the probe's name is not that of a schedule topic
+			continue
+		}
 		result.accepted[name] = wanted[name]
 		_, err := c.validate(ctx, probeTopic, 1, result.accepted)
 		if errors.Is(err, kerr.InvalidConfig) {
@@ -120,6 +124,9 @@ func (c *settingsCheck) check(ctx context.Context, configs []kadm.Config) (topic
 		} else if err != nil {
 			return topicSettings{}, fmt.Errorf("check settings: %w", err)
 		}
+	}
+	if value, found := wanted[api.ScheduleSetting]; found {
+		result.accepted[api.ScheduleSetting] = value
 	}
 	c.known[key] = result
 	return result, nil

@@ -1,6 +1,7 @@
 package config
 
 import (
+	"cmp"
 	"maps"
 	"slices"
 	"strings"
@@ -18,6 +19,9 @@ const (
 	protectionSetting = "deletion.protection"
 	storageSetting    = "storage"
 )
+
+// scheduleDefaults are the settings that the server gives a schedule topic by itself, also after a reset.
+var scheduleDefaults = map[string]string{"cleanup.policy": "compact", "delete.retention.ms": "600000"}
 
 func planTopics(p *plan) error {
 	all, err := p.cluster.topics()
@@ -41,18 +45,25 @@ func planTopics(p *plan) error {
 				"brings its records back", t.Name)
 		}
 	}
-	for _, want := range p.want.Topics {
+	for _, want := range targetsFirst(p.want.Topics) {
 		have, exists := omitted[want.Name]
 		delete(omitted, want.Name)
 		partitions[want.Name] = max(int(want.Partitions), len(have.Partitions), 1)
 		if !exists {
 			planCreation(p, want)
+			warnOfOldSchedule(p, want.Name, all)
 		} else if err := planAlteration(p, want, have); err != nil {
 			return err
 		}
 	}
 	for _, t := range all {
 		_, isOmitted := omitted[t.Name]
+		// A producer creates a schedule topic by scheduling a record, so files need not list it. It stays as long as its
+		// target, which precedes it in this loop.
+		_, targetStays := partitions[strings.TrimSuffix(t.Name, api.ScheduleSuffix)]
+		if targetStays && isSchedule(overrides(t)) {
+			continue
+		}
 		if !isOmitted || wire.ReservedTopic(t.Name) || t.Name == defaultTopic ||
 			!p.prunes(topicsSection, t.Name, "topic "+t.Name) {
 			continue
@@ -70,6 +81,35 @@ func planTopics(p *plan) error {
 	}
 	checkPartitionQuotas(p, partitions)
 	return nil
+}
+
+func isSchedule(own map[string]string) bool { return own[api.ScheduleSetting] == "true" }
+
+// targetsFirst returns the topics in their order, except that each schedule topic follows its target, without which it
+// cannot be created.
+func targetsFirst(topics []topic) []topic {
+	positions := map[string]int{}
+	for i, t := range topics {
+		positions[t.Name] = 2 * i
+	}
+	for _, t := range topics {
+		if _, listed := positions[t.Name+api.ScheduleSuffix]; listed {
+			positions[t.Name+api.ScheduleSuffix] = positions[t.Name] + 1
+		}
+	}
+	return slices.SortedFunc(slices.Values(topics), func(a, b topic) int {
+		return cmp.Compare(positions[a.Name], positions[b.Name])
+	})
+}
+
+// warnOfOldSchedule warns if a new topic has the name of a deleted one, whose schedule topic is among all topics.
+func warnOfOldSchedule(p *plan, name string, all []api.Topic) {
+	schedule := name + api.ScheduleSuffix
+	i, found := slices.BinarySearchFunc(all, schedule, func(t api.Topic, name string) int { return cmp.Compare(t.Name, name) })
+	if found && isSchedule(overrides(all[i])) {
+		p.cluster.warn(`%s belongs to an earlier topic %s: delete it, or give its records to the new topic with `+
+			`"zue-client topic alter %[1]s %[3]s=true"`, schedule, name, api.ScheduleSetting)
+	}
 }
 
 // overrides returns the settings that a topic has of its own.
@@ -90,9 +130,11 @@ func planCreation(p *plan, want topic) {
 	if len(changes) > 0 {
 		text += ": " + changes.describe(nil)
 	}
-	p.add(step{Change: text, phase: createTopics, at: want.place, settings: want.Settings, topic: &api.TopicChange{
-		Op: api.CreateTopic, Name: want.Name, Partitions: uint32(partitions), Settings: changes.list(),
-	}})
+	p.add(step{
+		Change: text, phase: createTopics, at: want.place, settings: want.Settings,
+		unit:  strings.TrimSuffix(want.Name, api.ScheduleSuffix), // the dry run of a schedule topic must see its target
+		topic: &api.TopicChange{Op: api.CreateTopic, Name: want.Name, Partitions: uint32(partitions), Settings: changes.list()},
+	})
 }
 
 func planAlteration(p *plan, want topic, have api.Topic) error {
@@ -110,7 +152,8 @@ func planAlteration(p *plan, want topic, have api.Topic) error {
 	}
 	own := overrides(have)
 	changes := p.diffSettings(want.Settings, own, func(name string) bool {
-		isKept := name == storageSetting || name == protectionSetting && own[name] == "true"
+		isKept := name == storageSetting || name == protectionSetting && own[name] == "true" ||
+			name == api.ScheduleSetting || isSchedule(own) && own[name] == scheduleDefaults[name]
 		return !isKept && !wire.ReservedTopic(want.Name) && p.prunes(topicsSection, want.Name, name+" of topic "+want.Name)
 	})
 	if storage := changes[storageSetting]; storage != nil && *storage == "local" && own[storageSetting] == "" {

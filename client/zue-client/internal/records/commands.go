@@ -1,5 +1,5 @@
-// Package records implements the zue-client commands that write and read records: produce, consume, get, append, read
-// and bench.
+// Package records implements the zue-client commands that write and read records: produce, consume, get, append, read,
+// schedule and bench.
 package records
 
 import (
@@ -20,6 +20,7 @@ func Commands(shared *cli.App) []*cobra.Command {
 		a.getCommand(),
 		a.appendCommand(),
 		a.readCommand(),
+		schedules{shared}.command(),
 		a.benchCommand(),
 	}
 }

@@ -50,6 +50,8 @@ type produceOptions struct {
 	expectedOffset uint64 // if conditional: the offset that the first record must get
 	codec          batch.Codec
 	batchBytes     int
+
+	schedule scheduling
 }
 
 func (a *app) produceCommand() *cobra.Command {
@@ -73,6 +75,9 @@ With --value-subject or --key-subject, each value or key is JSON, which produce 
 the registry. If a line does not match, produce names the field, and stops without storing the lines that it has not
 sent yet.
 
+With --at or --delay, the cluster appends the records to <topic> when they are due. produce then prints an id for each
+record, with which "zue-client schedule cancel" cancels it. A scheduled tombstone goes to only one partition.
+
 When a connection breaks or the leader changes, produce retries for up to --timeout, without creating duplicates. If
 it fails, it reports which lines were stored.`,
 		Example: `  zue-client produce orders < lines.txt
@@ -80,11 +85,12 @@ it fails, it reports which lines were stored.`,
   zue-client produce orders --key 17 --tombstone
   zue-client produce orders --value-subject orders-value < orders.jsonl
   zue-client produce invoices --key 17 --file invoice.pdf
+  echo "trial ends" | zue-client produce reminders --delay 14d --id trial-17
   zue-client consume orders --json | zue-client produce copy --json`,
 		Args: cli.WantArgs("topic"), ValidArgsFunction: cli.Positions(a.TopicNames()),
-		PreRunE: func(cmd *cobra.Command, _ []string) error {
+		PreRunE: func(cmd *cobra.Command, args []string) error {
 			o.json = a.JSON
-			return o.parseFlags(cmd)
+			return cmp.Or(o.parseFlags(cmd), o.schedule.parseFlags(cmd, args[0]))
 		},
 		RunE: a.OnServer(func(cmd *cobra.Command, s cli.Server, args []string) error {
 			return a.produce(cmd.Context(), s, args[0], o)
@@ -105,6 +111,7 @@ it fails, it reports which lines were stored.`,
 	flags.StringP("compression", "z", "none", "compression `codec`: none, gzip, snappy, lz4 or zstd")
 	flags.Var(program.SizeFlag(&o.batchBytes), "batch-bytes",
 		"maximum size of the records in one request (default 1MB, or the topic's max.message.bytes if that is less)")
+	o.schedule.addFlags(cmd)
 	addSchemaFlags(cmd, "key", &o.encoding.Key)
 	addSchemaFlags(cmd, "value", &o.encoding.Value)
 	cli.CompleteFlag(cmd, "compression", cli.Words("none", "gzip", "snappy", "lz4", "zstd"))
@@ -168,15 +175,9 @@ func (a *app) produce(ctx context.Context, s cli.Server, name string, o produceO
 		return err
 	}
 	defer c.Close()
-	limited := a.Limit(ctx)
-	topic, err := c.Topic(limited, name)
+	topic, err := c.Topic(a.Limit(ctx), name)
 	if err != nil {
 		return cli.NeedsPermission(api.PermissionWrite, err)
-	}
-	if o.batchBytes == 0 {
-		if o.batchBytes, err = batchBytesOf(limited, topic); err != nil {
-			return err
-		}
 	}
 	p := &producer{app: a, options: o, topic: topic, appender: c.AtomicProducer()}
 	if err := p.prepareEncoding(ctx, c); err != nil {
@@ -185,8 +186,19 @@ func (a *app) produce(ctx context.Context, s cli.Server, name string, o produceO
 	if p.fixedPartition, err = p.options.onlyPartition(topic); err != nil {
 		return err
 	}
-	if p.strays, err = p.newStrayKeys(ctx, c); err != nil {
+	if schedule := &p.options.schedule; schedule.enabled {
+		err = schedule.open(a.Limit(ctx), c, name)
+		topic = schedule.topic
+	} else {
+		p.strays, err = p.newStrayKeys(ctx, c)
+	}
+	if err != nil {
 		return err
+	}
+	if o.batchBytes == 0 {
+		if p.options.batchBytes, err = batchBytesOf(a.Limit(ctx), topic); err != nil {
+			return err
+		}
 	}
 	return p.run(ctx)
 }
@@ -275,6 +287,12 @@ func (o *produceOptions) readValue(stdin io.Reader) ([]byte, error) {
 func (p *producer) addRecord(ctx context.Context, f *filler, r *recordtext.Record, size int) error {
 	to := p.partitionOf(r, f)
 	named := !p.options.repartition && to != nil && r.Partition == to.Index()
+	if p.options.schedule.enabled {
+		if !named && p.options.partition == recordtext.NoPartition {
+			to = nil // the key decides when the record is due, because the topic may have grown by then
+		}
+		return p.options.schedule.add(f, r, to, size)
+	}
 	switch {
 	case p.strays == nil || r.Key == nil:
 	case r.Value != nil:

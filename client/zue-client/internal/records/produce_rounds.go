@@ -45,6 +45,7 @@ type round struct {
 	size       int    // an upper limit for the encoded records, in bytes
 	lastLine   uint64 // the number of the line with the last record
 	inputBytes int
+	scheduled  []scheduledLine // one for each record, with --at or --delay
 }
 
 // keep copies b into r.arena, the buffer for all keys and values of one request, and returns the copy. A nil slice
@@ -183,6 +184,7 @@ type pendingAppend struct {
 	bodies              []byte
 	records, inputBytes int
 	lastLine            uint64
+	scheduled           []scheduledLine
 }
 
 // storedRecords summarizes the records that produce has appended to one partition, for its final report.
@@ -208,7 +210,7 @@ func (p *producer) run(ctx context.Context) error {
 		sent:       &round{},
 		maxBytes:   p.options.batchBytes,
 		maxRecords: math.MaxInt,
-		eager:      !p.options.conditional,
+		eager:      !p.options.conditional && p.options.schedule.id == "",
 		now:        time.Now().UnixMilli(),
 		partitions: p.topic.Partitions(),
 	}
@@ -227,9 +229,9 @@ func (p *producer) run(ctx context.Context) error {
 	}()
 	stopProgress := p.app.StartProgress("producing", "records", &p.records, &p.inputBytes)
 	err := p.fill(reading, f)
-	// With --expect-offset or schemas, an input that fits into one round is stored completely or not at all.
+	// With --expect-offset, --id or schemas, an input that fits into one round is stored completely or not at all.
 	_, mismatch := errors.AsType[*recordtext.EncodingError](err)
-	if err == nil || !p.options.conditional && !mismatch {
+	if err == nil || !p.options.conditional && !mismatch && p.options.schedule.id == "" {
 		f.flush()
 	}
 	close(f.full)
@@ -286,7 +288,7 @@ func (p *producer) sendAll(ctx context.Context, fullRounds, partialRounds <-chan
 func (p *producer) submit(ctx context.Context, r *round) error {
 	ctx, cancel := context.WithTimeout(ctx, p.app.Timeout)
 	defer cancel()
-	request := pendingAppend{records: len(r.records), inputBytes: r.inputBytes, lastLine: r.lastLine}
+	request := pendingAppend{records: len(r.records), inputBytes: r.inputBytes, lastLine: r.lastLine, scheduled: r.scheduled}
 	if err := p.encode(r, &request); err != nil {
 		return err
 	}
@@ -323,7 +325,7 @@ func (p *producer) complete(ctx context.Context) error {
 	p.spareBuffers = append(p.spareBuffers, request.bodies)
 	p.records.Add(uint64(request.records))
 	p.inputBytes.Add(uint64(request.inputBytes))
-	return nil
+	return printIDs(p.app.App, request.scheduled)
 }
 
 // encode encodes the records of r into the request, as one batch for each partition.
@@ -429,13 +431,21 @@ func (p *producer) report(failure error) error {
 		where = fmt.Sprintf(" in %s of %s", units.Count(n, "partition"), result.Topic)
 	}
 	text := "stored " + units.Count(result.Records, "record") + where
+	isScheduled := p.options.schedule.enabled // standard output then has only the ids
+	if isScheduled {
+		where = " in " + p.options.schedule.topic.Name()
+	}
+	if failure == nil && isScheduled {
+		p.app.Warn("%s", p.options.schedule.summary(result.Topic, result.Records))
+		return nil
+	}
 	if failure == nil {
 		if err := p.app.Print(text+"\n", result); err != nil {
 			return fmt.Errorf("%s, but: %v", text, err) // not wrapped: a closed output must not hide this message
 		}
 		return nil
 	}
-	if p.options.json {
+	if p.options.json && !isScheduled {
 		_ = p.app.Print("", result) // standard error has the same facts
 	}
 	if p.options.tombstone || p.options.file != "" {

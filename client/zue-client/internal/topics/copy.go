@@ -45,7 +45,10 @@ Records keep their partition, offset, key, value, headers, timestamp and compres
 expire according to their timestamps. copy refuses to work while an open transaction holds back records.
 
 With --groups, the committed offsets are copied too, so that each consumer group continues at the same record. These
-groups must have no members in the target cluster.`,
+groups must have no members in the target cluster.
+
+Scheduled records are in a topic of their own, <name>.zue-schedule, which you can copy after <name>. With --as, its copy
+is an ordinary topic, whose records never fall due.`,
 		Example: `  zue-client topic copy orders --from 127.0.0.1:9100 --groups
   zue-client topic copy orders --from 127.0.0.1:9100 --as old-orders`,
 		Args: cli.WantArgs("name"),
@@ -100,7 +103,8 @@ func (a *app) copyTopic(ctx context.Context, sourceServer, targetServer cli.Serv
 			return fmt.Errorf("nothing was copied: %w", err)
 		}
 	}
-	if err := c.begin(a.Limit(ctx), name); err != nil {
+	remark, err := c.begin(a.Limit(ctx), name)
+	if err != nil {
 		return err
 	}
 	records, err := c.complete(ctx)
@@ -109,6 +113,9 @@ func (a *app) copyTopic(ctx context.Context, sourceServer, targetServer cli.Serv
 	}
 	for _, line := range withheldOffsets(c.bounds) {
 		a.Warn("%s: they were not copied", line)
+	}
+	if remark != "" {
+		a.Warn("%s", remark)
 	}
 	text := fmt.Sprintf("created topic %s with %s\n", o.as, units.Count(records, "record"))
 	groups := slices.Sorted(maps.Keys(c.commits))
@@ -137,20 +144,20 @@ type topicCopy struct {
 }
 
 // begin records the original's offset ranges, and creates the target topic. The new topic is marked as being imported,
-// so that no other client can append to it.
-func (c *topicCopy) begin(ctx context.Context, name string) (err error) {
+// so that no other client can append to it. The remark is for the user, once the copy is complete.
+func (c *topicCopy) begin(ctx context.Context, name string) (remark string, err error) {
 	if c.original, err = c.source.Topic(ctx, name); err != nil {
-		return err
+		return "", err
 	}
 	if c.bounds, err = cli.CurrentUsage(ctx, c.source, c.original); err != nil {
-		return err
+		return "", err
 	}
 	if withheld := withheldOffsets(c.bounds); len(withheld) > 0 && !c.allowIncomplete {
-		return fmt.Errorf("nothing was copied: %s: wait for its end, or add --allow-incomplete", withheld[0])
+		return "", fmt.Errorf("nothing was copied: %s: wait for its end, or add --allow-incomplete", withheld[0])
 	}
 	settings, err := allSettings(ctx, c.original)
 	if err != nil {
-		return err
+		return "", err
 	}
 	own := client.Settings{}
 	for _, s := range settings {
@@ -159,25 +166,26 @@ func (c *topicCopy) begin(ctx context.Context, name string) (err error) {
 		}
 	}
 	if err := c.dropTieringWithoutBucket(ctx, c.target, own); err != nil {
-		return err
+		return "", err
 	}
+	remark = adaptScheduleSetting(own, name, c.as)
 	// An imported topic has a label that says where it comes from. A random one lets this command check below that the
 	// topic is the one that it has created itself.
 	source := "topic-copy/" + rand.Text()
 	if err := c.target.BeginImport(ctx, c.as, source, len(c.bounds), own); err != nil {
-		return err
+		return "", err
 	}
 	if c.copied, err = c.target.Topic(ctx, c.as); err != nil {
-		return c.incomplete(err)
+		return "", c.incomplete(err)
 	}
 	found, _, err := c.copied.ImportSource(ctx)
 	if err != nil {
-		return c.incomplete(err)
+		return "", c.incomplete(err)
 	}
 	if found != source {
-		return fmt.Errorf("nothing was copied: topic %s was deleted and created again in the meantime", c.as)
+		return "", fmt.Errorf("nothing was copied: topic %s was deleted and created again in the meantime", c.as)
 	}
-	return nil
+	return remark, nil
 }
 
 // identity returns the target topic's name with the id of its first partition, for finishing or aborting the import.

@@ -159,6 +159,7 @@ type topicSummary struct {
 	RetentionMs    json.Number `json:"retention_ms,omitempty"`
 	RetentionBytes json.Number `json:"retention_bytes,omitempty"`
 	Importing      bool        `json:"importing,omitempty"`
+	IsSchedule     bool        `json:"is_schedule,omitempty"`
 }
 
 func summarize(topic api.Topic) topicSummary {
@@ -170,6 +171,8 @@ func summarize(topic api.Topic) topicSummary {
 		switch setting.Name {
 		case "cleanup.policy":
 			s.Policy = setting.Value
+		case api.ScheduleSetting:
+			s.IsSchedule = setting.Value == "true"
 		case "retention.ms":
 			s.RetentionMs = json.Number(setting.Value)
 		case "retention.bytes":
@@ -183,6 +186,9 @@ func summarize(topic api.Topic) topicSummary {
 func (s *topicSummary) retention() string {
 	if s.Importing {
 		return "being imported" // retention does not apply until the import is finished
+	}
+	if s.IsSchedule {
+		return "until due"
 	}
 	if s.RetentionMs == "" {
 		return "-" // the user is not allowed to see the settings
@@ -298,6 +304,12 @@ func (a *app) describeTopic(ctx context.Context, s cli.Server, name string) erro
 			t.Add(`being imported: it accepts records after "zue-client import finish" (ids of the source: %s)`,
 				cli.Printable(source))
 		}
+		var schedule *api.Schedule
+		if found := schedulesOf(ctx, c, name); len(found) > 0 {
+			schedule = &found[0]
+			t.Add(`scheduled records: %d pending, %d overdue ("zue-client schedule list %s" shows them)`,
+				schedule.Pending, schedule.Overdue, name)
+		}
 		t.Add("\nsetting\tvalue")
 		for _, set := range settings {
 			value := cli.WithUnit(set.Name, set.Value)
@@ -312,6 +324,7 @@ func (a *app) describeTopic(ctx context.Context, s cli.Server, name string) erro
 			Settings   []api.Setting    `json:"settings"`
 			Source     string           `json:"import_source,omitempty"`
 			Importing  bool             `json:"importing,omitempty"`
-		}{name, partitions, settings, source, importing})
+			Schedule   *api.Schedule    `json:"schedule,omitempty"`
+		}{name, partitions, settings, source, importing, schedule})
 	})
 }

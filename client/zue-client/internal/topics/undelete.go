@@ -59,17 +59,36 @@ ends that wait, also for a topic that is already deleted.`,
 		if id != 0 {
 			question = fmt.Sprintf("make the deletion of the former topic %%s, id %d, final", id)
 		}
-		if t.name != nil {
-			if err := a.Confirm(ctx, s, yes, fmt.Sprintf(question, *t.name)); err != nil {
+		if !yes {
+			if err := d.confirm(ctx, s, *t.name, id, fmt.Sprintf(question, *t.name)); err != nil {
 				return err
 			}
 		}
-		return a.changeTopics(ctx, s, t, "deleting", done, remove)
+		return a.changeTopics(ctx, s, t, "deleting", done, func(ctx context.Context, c *client.Client, names []string) error {
+			if yes && id == 0 {
+				warnOfPending(ctx, a.App, c, names...)
+			}
+			return remove(ctx, c, names)
+		})
 	})
 	cmd.Flags().BoolVar(&purge, "purge", false, "make the deletion final at once, so that it cannot be undone")
 	cmd.Flags().Uint32Var(&id, "id", 0, "with --purge: "+idUsage)
 	cli.AddYes(cmd, &yes)
 	return cmd
+}
+
+// confirm asks whether to delete a topic, or the deleted topic with an id other than 0.
+func (d deletions) confirm(ctx context.Context, s cli.Server, name string, id uint32, question string) error {
+	if id == 0 {
+		err := d.app.WithClient(ctx, s, s.Reading(), func(ctx context.Context, c *client.Client) error {
+			warnOfPending(ctx, d.app.App, c, name)
+			return nil
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return d.app.Confirm(ctx, s, false, question)
 }
 
 // delete deletes topics. If there is only one, it tells a user at a terminal whether that can be undone.
