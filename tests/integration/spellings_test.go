@@ -129,6 +129,8 @@ func TestSpellings(t *testing.T) {
 		{size, `POST /v1/quotas|{"quotas":[{"client_id":"#","name":"consumer_byte_rate","value":"$"}]}`, quotas,
 			`"client_id":"#","name":"consumer_byte_rate","value":1536000000`},
 		{duration, `POST /v1/queues/#/receive|{"topic":"t","wait":"$"}`, "", "v0"},
+		{duration, `POST /v1/topics/t/records|{"records":[{"value":"v"}],"schedule":{"delay":"$","id":"#"}}`, "", `"id":"#"`},
+		{instant, `POST /v1/topics/t/records|{"records":[{"value":"v"}],"schedule":{"at":"$"}}`, "", `"at_ms":1772442000000`},
 		{instant, `POST /v1/topics/default/records|{"records":[{"value":"v","timestamp":"$"}]}`,
 			"GET /v1/topics/default/records?order=newest&limit=1", `"timestamp":"2026-03-02T09:00:00.000Z"`},
 	} {

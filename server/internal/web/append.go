@@ -26,7 +26,8 @@ type (
 
 	// newRecords is the request body of POST /v1/topics/{topic}/records.
 	newRecords struct {
-		Records []newRecord `json:"records" minItems:"1" nullable:"false"`
+		Records  []newRecord  `json:"records" minItems:"1" nullable:"false"`
+		Schedule *newSchedule `json:"schedule,omitempty" doc:"Store the records now, and append them to the topic when they are due."`
 	}
 
 	// newAppends is the request body of POST /v1/append.
@@ -41,6 +42,7 @@ type (
 		Partition      *recordtext.Integer `json:"partition,omitempty" nullable:"true" minimum:"0" maximum:"65535" doc:"The partition for all records. By default, it is chosen for each record."`
 		ExpectedOffset *recordtext.Integer `json:"expected_offset,omitempty" nullable:"true" minimum:"0" doc:"Append only if this is the partition's end offset. Requires partition if the topic has more than one."`
 		Records        []newRecord         `json:"records" minItems:"1" nullable:"false"`
+		Schedule       *newSchedule        `json:"schedule,omitempty" doc:"Store the records now, and append them to the topic when they are due."`
 	}
 
 	// appended is the response body of a successful append.
@@ -50,9 +52,11 @@ type (
 
 	// recordPosition says where an appended record was stored.
 	recordPosition struct {
-		Topic     string `json:"topic,omitempty" doc:"Only from /v1/append."`
+		Topic     string `json:"topic,omitempty" doc:"Only from /v1/append, and for a scheduled record, whose position is in the schedule topic."`
 		Partition int32  `json:"partition"`
 		Offset    uint64 `json:"offset"`
+		ID        string `json:"id,omitempty" doc:"The id of a scheduled record."`
+		AtMillis  int64  `json:"at_ms,omitempty" doc:"When a scheduled record is due, in milliseconds since 1970."`
 	}
 )
 
@@ -87,10 +91,12 @@ func appendRecords(x *session, in *TopicPath) (appended, error) {
 		return appended{}, errcode.New(errcode.InvalidRequest,
 			`body: %w; send {"records":[{"value":"..."}]}, or use /v1/append for conditions`, err)
 	}
-	offsets, err := x.append([]newAppend{{Topic: in.Topic, Records: body.Records}})
+	offsets, err := x.append([]newAppend{{Topic: in.Topic, Records: body.Records, Schedule: body.Schedule}})
 	// The URL already names the topic, so the response omits it.
 	for i := range offsets {
-		offsets[i].Topic = ""
+		if body.Schedule == nil {
+			offsets[i].Topic = ""
+		}
 	}
 	return appended{offsets}, err
 }
@@ -120,6 +126,9 @@ type atomicAppend struct {
 
 	keySearch   broker.KeySearch
 	copiedBytes int // the approximate memory of the copies of tombstones
+
+	scheduled []scheduledSlot
+	opened    map[string]api.OpenedSchedule // by the name of the target
 }
 
 // recordSlot locates a record among the batches of an append request: which batch it is in, and its index in that
@@ -182,7 +191,10 @@ func (e *atomicAppend) recordPositions() []recordPosition {
 	positions := make([]recordPosition, len(e.slots))
 	for i, p := range e.slots {
 		b := &e.batches[p.batch]
-		positions[i] = recordPosition{b.To.Topic(), b.To.Index(), b.First + uint64(p.index)}
+		positions[i] = recordPosition{Topic: b.To.Topic(), Partition: b.To.Index(), Offset: b.First + uint64(p.index)}
+	}
+	for _, s := range e.scheduled {
+		positions[s.slot].ID, positions[s.slot].AtMillis = s.id, s.atMillis
 	}
 	return positions
 }
@@ -216,6 +228,9 @@ func (e *atomicAppend) add(c *broker.Caller, a *newAppend, now int64) error {
 	t, err := c.FindTopic(a.Topic)
 	if err != nil {
 		return err
+	}
+	if a.Schedule != nil {
+		return e.addScheduled(c, a, partition, now)
 	}
 	if a.ExpectedOffset != nil {
 		if partition, err = e.expectEndOffset(t, partition, uint64(*a.ExpectedOffset)); err != nil {
