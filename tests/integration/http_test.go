@@ -42,9 +42,15 @@ func TestQueueFailuresPage(t *testing.T) {
 	runPage(t, "docs/guides/queue-failures.md")
 }
 
-// runPage runs the commands of a page in one shell, and compares their output.
-func runPage(t *testing.T, path string) {
-	sh, port := startDev(t, "curl", "jq")
+func TestSchedulingPage(t *testing.T) {
+	t.Parallel()
+	runPage(t, "docs/guides/scheduling.md", "kcat")
+}
+
+// runPage runs the commands of a page in one shell, and compares their output. programs are those that it needs besides
+// curl and jq.
+func runPage(t *testing.T, path string, programs ...string) {
+	sh, port := startDev(t, append(programs, "curl", "jq")...)
 	sh.env = []string{fmt.Sprint("ZUE_NODES=127.0.0.1:", port)}
 	page := strings.NewReplacer(":9001", fmt.Sprint(":", port), ":9002", fmt.Sprint(":", port+1)).Replace(document(t, path))
 	var script, want, block string
