@@ -86,7 +86,7 @@ go_alone() (
 modules_are_tidy() {
     local module
     for module in . net replication storage; do go_alone $module mod tidy -diff; done
-    for module in tests/kafka tools/packaging/release; do GOWORK=off go -C $module mod tidy -diff; done
+    for module in tests/kafka tools/compare/jobs tools/packaging/release; do GOWORK=off go -C $module mod tidy -diff; done
 }
 
 modules_build_alone() {

@@ -3,7 +3,7 @@ version: 2
 updates:
   # The modules are updated together, because the root module must not require older versions than its libraries.
   - package-ecosystem: gomod
-    directories: [/, /net, /replication, /storage, /tests/kafka, /tools/packaging/release]
+    directories: [/, /net, /replication, /storage, /tests/kafka, /tools/compare/jobs, /tools/packaging/release]
     schedule: {interval: monthly}
     cooldown: {default-days: 7}
     groups:
