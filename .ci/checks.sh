@@ -16,6 +16,7 @@ part_lint() {
     step go run $staticcheck -tags $suite_tags "${packages[@]}"
     step in_release_module vet .
     step in_release_module run $staticcheck .
+    step env GOWORK=off go -C tools/compare/jobs vet .
     step go test -count=1 ./tools/docs ./tools/layers
     step tests/compatibility/interfaces/compare.sh
     step shell_scripts
