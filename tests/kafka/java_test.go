@@ -134,7 +134,7 @@ func newJavaClient(version string) javaClient {
 		artifacts: []string{"org.apache.kafka:kafka-clients:" + version, gson},
 	}
 	if version == apache.New {
-		p.classes = append(p.classes, "JournalMember", "ShareMember")
+		p.classes = append(p.classes, "JournalMember", "ShareMember", "Scheduler")
 	}
 	// The tests start dozens of JVMs. An archive of the loaded classes halves their processor time.
 	p.warmUp = func(t *testing.T) {

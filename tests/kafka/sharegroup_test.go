@@ -128,6 +128,7 @@ func (g *shareGroup) transact(end kgo.TransactionEndTry) {
 // record.
 type shareGroup struct {
 	consumerGroup
+	clients []string     // the kinds of members that joinAll starts
 	members []consumer   // the live ones
 	aborted map[int]bool // by the number of a record
 }
@@ -137,7 +138,7 @@ func newShareGroup(t *testing.T, c *cluster, name string) *shareGroup {
 	require.NoError(t, err)
 	t.Cleanup(func() { journal.Close() })
 	g := &shareGroup{
-		consumerGroup: consumerGroup{group: newGroup(t, c, name), journal: journal}, aborted: map[int]bool{},
+		consumerGroup: consumerGroup{group: newGroup(t, c, name), journal: journal}, clients: shareClients, aborted: map[int]bool{},
 	}
 	g.createTopic(g.deadLetterTopic(), 1)
 	g.configureGroup(name, map[string]any{
@@ -154,7 +155,7 @@ func (g *shareGroup) deadLetterTopic() string { return g.name + "-dead" }
 func (g *shareGroup) joinAll() {
 	g.t.Helper()
 	g.members = nil
-	for _, client := range shareClients {
+	for _, client := range g.clients {
 		d := driver{os.Args[0], "share"}
 		if strings.HasPrefix(client, "java") {
 			d = clientNamed("java").client.(javaClient).withClass("ShareMember")
