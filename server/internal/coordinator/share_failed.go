@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/replication/statelog"
 	"github.com/zue-log/zue/server/internal/audit"
@@ -127,8 +128,8 @@ func (c *Coordinator) findFailedJobs(
 		err = cmp.Or(err, caller.CheckTopic(permission, q.partition.Topic()))
 	}
 	if err == nil && query.Offset != nil && len(found) > 1 {
-		err = errcode.New(errcode.Contradiction, "jobs at offset %d have failed in %d partitions: name a topic and a partition",
-			*query.Offset, len(found))
+		err = errcode.New(errcode.Contradiction, "jobs at offset %d have failed in %s: name a topic and a partition",
+			*query.Offset, units.Count(len(found), "partition"))
 	}
 	return found, result, err
 }
