@@ -108,6 +108,23 @@ var plantedBugs = []plantedBug{
 		violation: "without its (result|acknowledgement)",
 	},
 
+	// Order by key.
+	{name: "line in the wrong order", profile: "ordered-failover", violation: "before offset .* with the same key"},
+	{name: "locked keys not read", profile: "ordered-failover", violation: "same key"},
+	{name: "retry before the keys are read", profile: "ordered-failover", violation: "same key"},
+	{name: "failed job frees its key", profile: "ordered-failover", violation: "the failed job at .* blocks"},
+	{name: "redriven out of order", profile: "ordered-failover", violation: "same key"},
+
+	// Scheduled records that fire early, in spite of a replacement, twice, or never.
+	{name: "fired by one fast clock", profile: "schedule-clocks", violation: "fires .* early"},
+	{name: "fired during its replacement", profile: "schedule-races", violation: "its id is undecided"},
+	{name: "replacement overlooked", profile: "schedule-races", violation: "was overridden"},
+	{name: "unconditional firing", profile: "schedule-failover", violation: "was overridden|its id has fired"},
+	{name: "own tombstones skipped", profile: "schedule-races", violation: "its id has fired"},
+	{name: "firing not atomic", profile: "schedule-races", violation: "without its tombstone|without firing it"},
+	{name: "refused record dropped", profile: "schedule-races", violation: "never fires"},
+	{name: "aborted replacement applied", profile: "schedule-races", violation: "uncommitted record|never fires"},
+
 	// The order of the coordinator's steps, and the gathering of entries.
 	{name: "response before commit", profile: "share-failover", violation: "is not in the log"},
 	{name: "aborted jobs read", profile: "share-timeouts", violation: "delivers .* aborted"},

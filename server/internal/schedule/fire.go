@@ -79,8 +79,10 @@ func (t *topic) fire(reader *broker.Caller) error {
 		if err != nil {
 			return err
 		}
-		changed := !complete || slices.ContainsFunc(r.entries, func(e entry) bool { return !t.book.mayFire(e) })
-		if changed && !planted.Bug("replacement overlooked") {
+		if planted.Bug("replacement overlooked") {
+			continue
+		}
+		if !complete || slices.ContainsFunc(r.entries, func(e entry) bool { return !t.book.mayFire(e) }) {
 			r = nil
 		}
 	}
@@ -96,12 +98,20 @@ func errPaused(name string) error {
 // commit appends a round, on the condition that the book has seen the whole schedule topic.
 func (t *topic) commit(r *round) error {
 	b := t.service.broker
-	r.rows[0].Conditional, r.rows[0].ExpectedEnd = !planted.Bug("unconditional firing"), t.book.next
+	r.rows[0].Conditional, r.rows[0].ExpectedEnd = true, t.book.next
 	a := core.NewAppend(slices.Clone(r.rows), r.bodies...)
-	a.Independent = planted.Bug("firing not atomic")
+	if planted.Bug("unconditional firing") {
+		a.Batches[0].Conditional = false
+	}
+	if planted.Bug("firing not atomic") {
+		a.Independent = true
+	}
 	b.Scheduler.Yield()
 	if err := b.Node.Append(b.Limits.Aborted, &a); err != nil {
 		return err
+	}
+	if planted.Bug("own tombstones skipped") {
+		t.change(func() { t.book.next += uint64(len(r.entries)) })
 	}
 	t.service.fired.Add(uint64(len(r.entries)))
 	return nil
@@ -178,6 +188,9 @@ func (t *topic) change(fn func()) {
 // refuse sets a record aside that the target does not accept, so that the others can fire.
 func (t *topic) refuse(e entry, err error) {
 	t.change(func() {
+		if planted.Bug("refused record dropped") {
+			t.book.waiting.remove(e.id)
+		}
 		t.book.hold(e.id)
 		if t.refusal.err == nil {
 			t.refusal = setback{err, t.service.broker.Scheduler.Now().Add(refusedInterval)}

@@ -75,10 +75,10 @@ func (s *Service) Wait() { s.tasks.Wait() }
 
 // now returns a time that has certainly come, in milliseconds since 1970, or 0 if the time is unknown.
 func (s *Service) now() int64 {
-	if planted.Bug("fired by the leader's clock") {
-		return s.broker.Scheduler.Now().UnixMilli()
+	low, high := s.options.Clocks(s.broker.Limits.Stopping)
+	if planted.Bug("fired by one fast clock") {
+		return high
 	}
-	low, _ := s.options.Clocks(s.broker.Limits.Stopping)
 	return low
 }
 

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/replication/planted"
 	"github.com/zue-log/zue/server/internal/auth"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/errcode"
@@ -218,6 +219,9 @@ func (t *topic) catchUp(reader *broker.Caller) (complete bool, err error) {
 	book, stable := &t.book, max(view.LastStableOffset, t.book.stable)
 	if len(book.undecided) > 0 {
 		decided := broker.Span{From: book.stable, End: min(stable, book.next), Committed: true}
+		if planted.Bug("aborted replacement applied") {
+			decided.Committed = false
+		}
 		err = t.read(reader, decided, batch.Transactional, func(r *batch.Record, _ bool) { book.applyCommitted(r) })
 		if err != nil {
 			return false, err

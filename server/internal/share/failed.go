@@ -221,8 +221,10 @@ func (m *Machine) Redrive(name string, partition uint32, ranges []Range) (c stat
 		spans = append(spans, q.parked.find(r.First, r.End, State.canBeRedriven)...)
 	}
 	q.parkAll(spans, redriven)
-	if len(spans) > 0 && !planted.Bug("redriven out of order") {
-		q.discardOrder()
+	if len(spans) > 0 {
+		if !planted.Bug("redriven out of order") {
+			q.discardOrder()
+		}
 	}
 	q.group.wakeFetches()
 	q.save(&c)

@@ -48,8 +48,10 @@ func (t *acquirer) keysToRead(q *queue, p *Partition) *KeyRead {
 	o.cursor = max(o.cursor, p.Start) // the keys before that cannot be read
 	read := &KeyRead{Partition: q.partition, order: o, cursor: o.cursor}
 	if !o.knowsLocks {
-		read.Ranges = o.lockedRanges()
-		o.knowsLocks = len(read.Ranges) == 0 || planted.Bug("locked keys not read")
+		if !planted.Bug("locked keys not read") {
+			read.Ranges = o.lockedRanges()
+		}
+		o.knowsLocks = len(read.Ranges) == 0
 	}
 	read.knowsLocks = o.knowsLocks
 	switch {
@@ -152,8 +154,7 @@ func LearnKeys(m *Machine, name string, read *KeyRead) (again bool) {
 	}
 	q.expire(read.LogStart)
 	o := q.order
-	isStale := o != read.order && !planted.Bug("keys of a discarded order")
-	if o == nil || isStale || o.cursor != read.cursor || o.knowsLocks != read.knowsLocks {
+	if o == nil || o != read.order || o.cursor != read.cursor || o.knowsLocks != read.knowsLocks {
 		return true
 	}
 	o.readUntil = time.Time{}

@@ -290,7 +290,10 @@ func (q *queue) unlock(r *inFlightRun) {
 func (q *queue) endDelivery(r *inFlightRun, o Outcome, delay time.Duration, s *Settings) (staysInFlight bool) {
 	q.unsaved = true
 	// A failed job does not block its key if its record is gone, because it could not be redriven.
-	blocks := q.order != nil && q.order.BlockOnFailure && r.first >= q.expiredUpTo && !planted.Bug("failed job frees its key")
+	blocks := q.order != nil && q.order.BlockOnFailure && r.first >= q.expiredUpTo
+	if planted.Bug("failed job frees its key") {
+		blocks = false
+	}
 	q.noteUnlocked(r.first, r.end, o == Accept || r.failsForGood(o, s) && !blocks)
 	if o == Accept {
 		return false
