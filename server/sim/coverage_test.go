@@ -64,6 +64,17 @@ func TestScheduledRecords(t *testing.T) {
 		"Jobs.FiredFromTransactions", "Jobs.OvertakenFirings", "Jobs.DeletedTargets", "Jobs.ResumedSchedules")
 }
 
+// A single server refuses a firing at once if another append is on its way to the disk. Unless the firing then waits for
+// that append, it uses up its attempts and opens the gate again, and so never succeeds under steady writes.
+func TestFiringsWaitForTheAppendsAheadOfThem(t *testing.T) {
+	var sum Stats
+	for seed := range uint64(5) {
+		sum.Add(new(run(t, "schedule-races", seed).Stats))
+	}
+	require.Positive(t, sum.Jobs.OvertakenFirings)
+	require.Less(t, sum.Jobs.OvertakenFirings, sum.Jobs.Fired)
+}
+
 func TestTransactions(t *testing.T) {
 	requireCoverage(t, "transactions",
 		"TxnOffsets", "TxnAborts", "FullDiskTimeouts", "RestoredAborts", "LateBatches", "SharedMarkers",

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"time"
 
 	"github.com/zue-log/zue/internal/partitioner"
 	"github.com/zue-log/zue/internal/scheduled"
@@ -26,6 +27,8 @@ const (
 	maxRecordBytes = 5 << 20
 	// maxAttempts is how often one turn tries to append, while other appends get ahead of it.
 	maxAttempts = 10
+	// The pauses in which a firing waits for an append that has got ahead of it double from minSyncPause to maxSyncPause.
+	minSyncPause, maxSyncPause = 250 * time.Microsecond, 128 * time.Millisecond
 )
 
 // round is a log entry that fires records.
@@ -72,9 +75,9 @@ func (t *topic) fire(reader *broker.Caller) error {
 		if err = t.commit(r); !errors.Is(err, storage.ErrNotAtEnd) {
 			return b.Error(err)
 		}
-		t.mu.Lock()
-		t.gate.closed = true
-		t.mu.Unlock()
+		if err := t.closeGate(); err != nil {
+			return err
+		}
 		complete, err := t.catchUp(reader)
 		if err != nil {
 			return err
@@ -84,6 +87,22 @@ func (t *topic) fire(reader *broker.Caller) error {
 		}
 		if !complete || slices.ContainsFunc(r.entries, func(e entry) bool { return !t.book.mayFire(e) }) {
 			r = nil
+		}
+	}
+	return nil
+}
+
+// closeGate makes new appends wait, after another append has got ahead of a firing. It waits until that one can be read.
+func (t *topic) closeGate() error {
+	b := t.service.broker
+	t.change(func() { t.gate.closed = true })
+	// A single server refuses the firing before the other append is durable, so all attempts could fail during one fsync.
+	for pause := minSyncPause; pause <= maxSyncPause; pause *= 2 {
+		if view, err := b.Catalog.View(t.number); err != nil || view.End != t.book.next {
+			break
+		}
+		if err := b.Scheduler.Sleep(b.Limits.Stopping, pause); err != nil {
+			return b.Error(err)
 		}
 	}
 	return nil
