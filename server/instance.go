@@ -438,6 +438,7 @@ func (in *instance) startProtocols(limits *limit.Limits) []conn.Protocol {
 			Addresses: in.cluster, Users: in.users, Keys: m.keys, Limits: limits, SSO: in.sso, Schemas: in.schemas,
 			Groups: in.groups, Metrics: m.metrics, Connections: func() conn.Stats { return in.conns.Stats() },
 			Hosts: o.HTTP.Hosts, Origins: o.HTTP.Origins, ReadOnly: o.HTTP.ReadOnly, Pprof: o.HTTP.Pprof,
+			Scheduled: in.schedule.Stats,
 		})
 		protocols = append(protocols, in.web.Protocol())
 	}

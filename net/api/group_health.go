@@ -17,6 +17,7 @@ const (
 	GroupFailedJobs     GroupStatus = "failed_jobs"
 	GroupStopped        GroupStatus = "stopped"
 	GroupStalled        GroupStatus = "stalled"
+	GroupBlockedKeys    GroupStatus = "blocked_keys"
 	GroupBlocked        GroupStatus = "blocked"
 	GroupLostRecords    GroupStatus = "lost_records"
 )
@@ -24,7 +25,7 @@ const (
 // GroupHealth is the leader's judgement of a group, from the topics that the user may describe. A leader of a release
 // without format level 4 leaves it empty.
 type GroupHealth struct {
-	Status   GroupStatus `json:"status,omitempty" enum:"up_to_date,keeping_up,working,catching_up,unknown,waiting_to_retry,behind,falling_behind,no_commits,failed_jobs,stopped,stalled,blocked,lost_records" doc:"The worst status that applies."`
+	Status   GroupStatus `json:"status,omitempty" enum:"up_to_date,keeping_up,working,catching_up,unknown,waiting_to_retry,behind,falling_behind,no_commits,failed_jobs,stopped,stalled,blocked_keys,blocked,lost_records" doc:"The worst status that applies."`
 	Problems []string    `json:"problems,omitempty" doc:"What zue-client doctor reports about the group."`
 
 	Blocked               uint64 `json:"blocked,omitempty" doc:"The records that open transactions hold back from the group."`

@@ -172,6 +172,9 @@ type QueueState struct {
 	Dropped uint64   `json:"dropped" doc:"Records that were given up without a dead letter, and neither redriven nor forgotten since."`
 	Dead    int      `json:"unwritten_dead_letters" doc:"Records that wait for their dead letters."`
 	Age     *float64 `json:"oldest_age_seconds" doc:"The age of the first unfinished record. null if there is none, or if the request has already read 64 MiB."`
+
+	BlockedKeys int  `json:"blocked_keys,omitempty" doc:"Keys that a failed job blocks, in a group with order by key."`
+	Full        bool `json:"full,omitempty" doc:"So many jobs wait for earlier jobs of their keys that the later jobs of all keys wait too."`
 }
 
 // LagSample is the lag of a group at one time.

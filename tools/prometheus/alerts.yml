@@ -176,3 +176,13 @@ groups:
         expr: max by (group) (zue_queue_unresolved_dropped_records) > 0
         labels: {severity: warning}
         annotations: {summary: "share group {{ $labels.group }} has dropped jobs"}
+      - alert: ZueBlockedKeys
+        expr: max by (group) (zue_queue_blocked_keys or zue_queue_full_partitions) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations: {summary: "share group {{ $labels.group }} has jobs that cannot run, because earlier jobs block their keys"}
+      - alert: ZueOverdueRecords
+        expr: max(zue_schedule_overdue_records) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations: {summary: "scheduled records are overdue"}

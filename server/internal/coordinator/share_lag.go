@@ -7,6 +7,7 @@ import (
 
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/server/internal/broker"
+	"github.com/zue-log/zue/server/internal/share"
 	"github.com/zue-log/zue/server/internal/top"
 	"github.com/zue-log/zue/server/internal/txn"
 	"github.com/zue-log/zue/storage/batch"
@@ -30,10 +31,12 @@ type QueueState struct {
 func (c *Coordinator) shareGroupProgress(caller *broker.Caller, group string) (g progress) {
 	queues, hidden, _ := c.sharePartitionsOf(caller, group) // fails only if no groups are loaded; g is then empty
 	notDue := make([]uint64, len(queues))
+	blockages := make([]share.Blockage, len(queues))
 	committed := peek(c, func(m *txn.Machine, now time.Time) bool {
 		c.fillShareProgress(m, group, queues)
 		for i := range queues {
 			notDue[i] = m.Shares.AwaitingDelay(now, group, queues[i].Partition.Number())
+			blockages[i] = share.BlockageOf(m.Shares, group, queues[i].Partition.Number())
 		}
 		return m.Shares.Settings(group).ReadCommitted
 	})
@@ -43,6 +46,7 @@ func (c *Coordinator) shareGroupProgress(caller *broker.Caller, group string) (g
 			state := &QueueState{
 				QueueState: api.QueueState{
 					Locked: q.Locked, Delayed: q.Delayed, Failing: q.Failing, Dropped: q.Dropped, Dead: q.Dead,
+					BlockedKeys: blockages[i].Keys, Full: blockages[i].Full,
 				},
 				failed: q.Dropped + q.DeadLettered,
 				notDue: notDue[i],

@@ -122,3 +122,13 @@ func listBlockedKeys(c *Coordinator, caller *broker.Caller, g api.GroupName) (re
 	}
 	return result, nil
 }
+
+// Blockages returns, by share group, the number of keys that failed jobs block, and that of the partitions whose lines are
+// full. It returns nil on a follower, and checks no permissions.
+func Blockages(c *Coordinator) (keys, fullPartitions map[string]int) {
+	peek(c, func(m *txn.Machine, _ time.Time) bool {
+		keys, fullPartitions = share.Blockages(m.Shares, c.deleted)
+		return true
+	})
+	return keys, fullPartitions
+}

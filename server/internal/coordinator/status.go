@@ -22,7 +22,7 @@ const (
 var statusOrder = []api.GroupStatus{
 	api.GroupUpToDate, api.GroupKeepingUp, api.GroupWorking, api.GroupCatchingUp, api.GroupUnknown,
 	api.GroupWaitingToRetry, api.GroupBehind, api.GroupFallingBehind, api.GroupNoCommits, api.GroupFailedJobs,
-	api.GroupStopped, api.GroupStalled, api.GroupBlocked, api.GroupLostRecords,
+	api.GroupStopped, api.GroupStalled, api.GroupBlockedKeys, api.GroupBlocked, api.GroupLostRecords,
 }
 
 func severity(s api.GroupStatus) int { return slices.Index(statusOrder, s) }
@@ -34,6 +34,8 @@ type groupTotals struct {
 	lag     uint64
 	// These count the jobs of a share group.
 	locked, notDue, failed uint64
+	// These count what the order by key holds back.
+	blockedKeys, fullPartitions int
 	// unknown says that the group reads a topic that is hidden from the caller, or reads no topic that Zue knows of.
 	unknown bool
 	// beyondEnd counts the partitions whose end is before the committed offset, as after a restore.
@@ -62,6 +64,10 @@ func (r *progressReader) totalsOf(group string, g *progress) groupTotals {
 			t.locked += uint64(q.Locked)
 			t.notDue += q.notDue
 			t.failed += q.failed
+			t.blockedKeys += q.BlockedKeys
+			if q.Full {
+				t.fullPartitions++
+			}
 		}
 	}
 	if failure, failed := (*r.c.deadLetterFailures.Load())[group]; failed && t.health.UnwrittenDeadLetters > 0 {
@@ -114,6 +120,15 @@ func (t *groupTotals) judge(group string, ages *backlogAges, trend *lagTrend) ap
 		report(api.GroupBlocked, "has %s behind %s, which has blocked read_committed consumers for %s: restart its "+
 			`producer, or use "zue-client transaction abort"`,
 			units.Count(h.Blocked, "record"), transaction, units.Duration(b.age.Truncate(time.Second)))
+	}
+	if t.blockedKeys > 0 {
+		report(api.GroupBlockedKeys, `runs no jobs of %s, because an earlier job has failed: "zue-client group describe" `+
+			"shows the failed jobs; redrive or forget them", units.Count(t.blockedKeys, "key"))
+	}
+	if t.fullPartitions > 0 {
+		report(api.GroupBlockedKeys, "runs no new jobs of %s, because too many jobs wait for earlier jobs of their keys: "+
+			`"zue-client group describe" shows these keys; unblock them, or speed up their jobs`,
+			units.Count(t.fullPartitions, "partition"))
 	}
 	if h.Status == api.GroupStalled {
 		report(api.GroupStalled, "has members and %s to read, but makes no progress: look at the logs of its consumers",

@@ -64,6 +64,29 @@ func BlockageOf(m *Machine, name string, partition uint32) (b Blockage) {
 	return b
 }
 
+// Blockages adds up [BlockageOf] by group, and omits the counts that are 0. Deleted partitions do not count.
+func Blockages(m *Machine, deleted func(partition uint32) bool) (keys, fullPartitions map[string]int) {
+	keys, fullPartitions = map[string]int{}, map[string]int{}
+	for name, g := range m.groups {
+		if !g.settings().Ordering.ByKey {
+			continue
+		}
+		for partition := range g.queues {
+			if deleted(partition) {
+				continue
+			}
+			b := BlockageOf(m, name, partition)
+			if b.Keys > 0 {
+				keys[name] += b.Keys
+			}
+			if b.Full {
+				fullPartitions[name]++
+			}
+		}
+	}
+	return keys, fullPartitions
+}
+
 // BlockedKeys calls visit for the jobs of a group's partition that have failed and block their keys, and for the others
 // that later jobs wait for. Of the failed jobs whose keys were not read yet, it visits at most n of each range.
 func BlockedKeys(m *Machine, name string, partition uint32, n int, visit func(BlockedKey)) {

@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
 	"github.com/stretchr/testify/require"
 
 	"github.com/zue-log/zue/net/api"
@@ -37,14 +38,16 @@ Each server has these metrics at ` + "`/metrics`, besides the usual `go_*` and `
 // docs/reference/metrics.md has each metric with its help text. A metric is compatible with the last release if it has
 // the same type and labels, because an additional label changes the result of queries.
 func TestMetricsReferencePage(t *testing.T) {
-	st := state{limits: limit.New(limit.Plan{}), deadLetters: []coordinator.GroupCount{{}}}
+	st := state{limits: limit.New(limit.Plan{})}
 	st.Busiest = []admin.Load{{}}
 	st.BusiestUsers, st.MostRead = []*quota.Counter{{}}, []*quota.Counter{{}}
 	st.Prefixes = []api.QuotaUsage{{Used: new(int64)}}
-	st.dropped = []coordinator.GroupCount{{}}
-	st.failing = []coordinator.GroupCount{{}}
-	st.lost = []coordinator.GroupCount{{}}
-	st.uncommitted = []coordinator.GroupCount{{}}
+	st.groupCounts = map[*prometheus.Desc]map[string]int{}
+	for _, metric := range []*prometheus.Desc{
+		deadLetters, droppedJobs, failingJobs, lostRecords, uncommittedPartitions, blockedKeys, fullPartitions,
+	} {
+		st.groupCounts[metric] = map[string]int{"": 0}
+	}
 	st.dropTotals = map[share.State]uint64{share.Rejected: 0}
 	st.lags = []coordinator.Lag{{Locked: 1, Partitions: []coordinator.PartitionLag{{Queue: &coordinator.QueueState{}}}}}
 	st.Limits, st.Refusals = []api.LimitStatus{{}}, []api.RefusalStatus{{}}

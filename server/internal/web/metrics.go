@@ -14,6 +14,7 @@ import (
 	"github.com/zue-log/zue/server/internal/coordinator"
 	"github.com/zue-log/zue/server/internal/limit"
 	"github.com/zue-log/zue/server/internal/oidc"
+	"github.com/zue-log/zue/server/internal/schedule"
 	"github.com/zue-log/zue/server/internal/share"
 	"github.com/zue-log/zue/server/internal/slow"
 	"github.com/zue-log/zue/server/internal/txn"
@@ -114,19 +115,17 @@ type state struct {
 	limits       *limit.Limits
 	conns        conn.Stats
 	transactions txn.Stats
+	scheduled    schedule.Stats
 	sso          oidc.Stats // zero without single sign-on
 
 	requestMemory int64 // bytes used by requests
 	memberMemory  int64 // bytes used by group members
 	offsetMemory  int64 // bytes used by committed offsets
 	lags          []coordinator.Lag
-	lost          []coordinator.GroupCount       // by consumer group: records that were removed unread
-	uncommitted   []coordinator.GroupCount       // by group: partitions with records, but without an offset
-	deadLetters   []coordinator.GroupCount       // by share group: failed records that await their dead letter
-	dropped       []coordinator.GroupCount       // by share group: failed records that get no dead letter
-	failing       []coordinator.GroupCount       // by share group: records that keep failing
 	dropTotals    map[share.State]uint64         // all records dropped so far, by reason
 	groups        map[coordinator.GroupClass]int // the number of groups, by type and state
+
+	groupCounts map[*prometheus.Desc]map[string]int // the gauges whose only label is the group
 }
 
 // boolValue converts b to a gauge value: 1 or 0.
@@ -386,6 +385,20 @@ func (s *state) collectSchemas(out metricSink) {
 		float64(s.limits.Plan.Schemas))
 }
 
+// collectScheduled sends the metrics of scheduled records.
+func collectScheduled(out metricSink, s schedule.Stats, memoryLimit int64) {
+	out.gauge("zue_schedule_pending_records",
+		"Scheduled records that wait to be appended, including the overdue ones; 0 on a follower.", float64(s.Pending))
+	out.gauge("zue_schedule_overdue_records",
+		"Scheduled records that are still pending more than 5 seconds after their time; 0 on a follower.",
+		float64(s.Overdue))
+	out.counter("zue_schedule_fired_records_total",
+		"Scheduled records that this node has appended to their topics while it was the leader.", float64(s.Fired))
+	out.gauge("zue_schedule_memory_bytes", "Memory used by pending scheduled records; 0 on a follower.",
+		float64(s.Memory))
+	out.gauge("zue_schedule_memory_limit_bytes", "Memory limit for pending scheduled records.", float64(memoryLimit))
+}
+
 // stateCollector is a prometheus.Collector that calls the function at each scrape to get a snapshot of the server.
 type stateCollector func() *state
 
@@ -399,19 +412,25 @@ func (s *Server) state() *state {
 		limits:       s.options.Limits,
 		conns:        s.options.Connections(),
 		transactions: s.options.Groups.TransactionStats(),
+		scheduled:    s.options.Scheduled(),
 	}
 	if s.options.SSO != nil {
 		st.sso = s.options.SSO.Stats()
 	}
 	lags, uncommitted := s.options.Groups.Lags()
 	st.lags = lags
-	st.uncommitted = coordinator.LargestCounts(uncommitted)
-	st.lost = coordinator.LargestCounts(s.options.Groups.LostRecords())
 	st.requestMemory, _ = s.options.Limits.Requests.Usage()
 	st.groups = s.options.Groups.CountGroups()
-	st.deadLetters = coordinator.LargestCounts(s.options.Groups.UnwrittenDeadLetters())
-	st.dropped = coordinator.LargestCounts(s.options.Groups.DroppedJobs())
-	st.failing = coordinator.LargestCounts(s.options.Groups.FailingJobs())
+	blocked, full := coordinator.Blockages(s.options.Groups)
+	st.groupCounts = map[*prometheus.Desc]map[string]int{
+		uncommittedPartitions: uncommitted,
+		lostRecords:           s.options.Groups.LostRecords(),
+		deadLetters:           s.options.Groups.UnwrittenDeadLetters(),
+		droppedJobs:           s.options.Groups.DroppedJobs(),
+		failingJobs:           s.options.Groups.FailingJobs(),
+		blockedKeys:           blocked,
+		fullPartitions:        full,
+	}
 	st.dropTotals = s.options.Groups.DropTotals()
 	st.memberMemory, st.offsetMemory = s.options.Groups.Memory()
 	return st
@@ -423,6 +442,7 @@ func (c stateCollector) Collect(out chan<- prometheus.Metric) {
 	s.collectPlain(out)
 	s.collectAudit(out)
 	s.collectSchemas(out)
+	collectScheduled(out, s.scheduled, s.limits.Plan.Scheduled)
 	s.collectBucket(out)
 	s.collectQuotas(out)
 	s.collectStandbys(out)

@@ -67,6 +67,14 @@ var (
 		"Records that have failed at least 5 times, and that a share group retries without a limit; only for "+
 			"the 200 groups with the most, and not if it is 0.",
 		[]string{"group"}, nil)
+	blockedKeys = prometheus.NewDesc("zue_queue_blocked_keys",
+		"Keys whose jobs a share group with order by key does not run, because an earlier job has failed; only for "+
+			"the 200 groups with the most, and not if it is 0.",
+		[]string{"group"}, nil)
+	fullPartitions = prometheus.NewDesc("zue_queue_full_partitions",
+		"Partitions in which so many jobs wait for earlier jobs of their keys that a share group runs no new ones; "+
+			"only for the 200 groups with the most, and not if it is 0.",
+		[]string{"group"}, nil)
 	dropTotal = prometheus.NewDesc("zue_queue_dropped_records_total",
 		"Records that share groups have given up without a dead letter while this node was the leader. The "+
 			"reason is rejected, exhausted or expired.",
@@ -120,11 +128,8 @@ func (s *state) collectLabeled(out metricSink) {
 	for class, n := range s.groups {
 		send(groupCount, prometheus.GaugeValue, float64(n), class.Type, class.State)
 	}
-	for metric, counts := range map[*prometheus.Desc][]coordinator.GroupCount{
-		deadLetters: s.deadLetters, droppedJobs: s.dropped, failingJobs: s.failing,
-		lostRecords: s.lost, uncommittedPartitions: s.uncommitted,
-	} {
-		for _, c := range counts {
+	for metric, counts := range s.groupCounts {
+		for _, c := range coordinator.LargestCounts(counts) {
 			send(metric, prometheus.GaugeValue, float64(c.Records), c.Group)
 		}
 	}

@@ -38,6 +38,7 @@ import (
 	"github.com/zue-log/zue/server/internal/limit"
 	"github.com/zue-log/zue/server/internal/oidc"
 	"github.com/zue-log/zue/server/internal/registry"
+	"github.com/zue-log/zue/server/internal/schedule"
 	"github.com/zue-log/zue/server/internal/slow"
 )
 
@@ -97,6 +98,8 @@ type Options struct {
 	Schemas    *registry.Service
 	// Connections returns the statistics of all client connections.
 	Connections func() conn.Stats
+	// Scheduled returns the statistics of the scheduled records.
+	Scheduled func() schedule.Stats
 	// Metrics feed the console's charts and, together with the server's current state, /metrics.
 	Metrics *Metrics
 	// SSO is the identity provider, or nil.

@@ -1,8 +1,10 @@
 package jobs_test
 
 import (
+	"errors"
 	"fmt"
 	"net/http"
+	"slices"
 	"strings"
 	"testing"
 
@@ -11,6 +13,7 @@ import (
 
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/server/internal/servertest"
+	"github.com/zue-log/zue/tests/harness"
 )
 
 // enqueue appends jobs such as "a1", whose first letter is the key.
@@ -88,4 +91,22 @@ func TestSingleJobsAreRedrivenAndForgotten(t *testing.T) {
 	require.Equal(t, []string{"4#1"}, servertest.ShownJobs(f.Receive("two", 6, "0s")))
 	require.EqualValues(t, 2, servertest.GetJSON[api.FailedJobs](f.API, "/v1/queues/g/failed?partition=1").Jobs.Count)
 	require.EqualValues(t, 4, servertest.GetJSON[api.FailedJobs](f.API, "/v1/queues/g/failed").Jobs.Count)
+}
+
+func TestFullLinesAreReported(t *testing.T) {
+	f := start(t, 1)
+	f.configure("share.order.by.key=true")
+	f.enqueue(slices.Repeat([]string{"h"}, 200_100)...)
+	f.receive("h")
+	harness.Eventually(t, "the metric", func() error {
+		f.receive()
+		if !strings.Contains(f.Want(http.StatusOK, "GET /metrics", ""), `zue_queue_full_partitions{group="g"} 1`) {
+			return errors.New("no partition is full")
+		}
+		return nil
+	})
+	g := servertest.GetJSON[api.Group](f.API, "/v1/groups/g")
+	require.Equal(t, api.GroupBlockedKeys, g.Status)
+	require.True(t, g.Offsets[0].Queue.Full)
+	require.Contains(t, g.Problems[0], "runs no new jobs of 1 partition")
 }
