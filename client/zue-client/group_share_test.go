@@ -106,6 +106,77 @@ g      default  0          2        exhausted
 	require.NotContains(t, run("", "doctor").stdout, "dropped")
 }
 
+func TestSingleFailedJobs(t *testing.T) {
+	t.Parallel()
+	port, _ := startServer(t, "65", "65", "65")
+	run := runOn(t, port)
+	require.Equal(t, exitOK, drain(t, port, "", "exit $(cat)").code)
+	require.Equal(t, ok("group g will deliver 1 job again\n"), run("", "group redrive g --offset 0"))
+	require.Equal(t, ok("group g has forgotten 1 job\n"), run("", "group forget g --topic default --partition 0 --offset 1"))
+	require.Contains(t, run("", "group failed --offset 2").stdout, "2        rejected")
+	for _, command := range []string{"failed", "redrive", "forget"} {
+		for _, job := range []string{"--offset 0", "--offset 1", "--offset 2 --partition 1"} {
+			got := run("", "group "+command+" g "+job)
+			require.NotEqual(t, exitOK, got.code)
+			require.Contains(t, got.stderr, "there is no failed job at offset")
+		}
+		require.Contains(t, run("", "group "+command+" g --partition=-1").stderr, "--partition")
+	}
+	require.Equal(t, exitOK, run("", "topic trim default --before 3 --yes").code)
+	removed := run("", "group redrive g --offset 2")
+	require.NotEqual(t, exitOK, removed.code)
+	require.Contains(t, removed.stdout, "have expired or were removed")
+}
+
+func TestBlockedKeys(t *testing.T) {
+	t.Parallel()
+	port, _ := startServer(t)
+	run := runOn(t, port)
+	require.Equal(t, exitOK, run("", "topic create dead").code)
+	require.Equal(t, exitOK, run("", "group alter g share.order.by.key=true errors.deadletterqueue.topic.name=dead").code)
+	require.Equal(t, exitOK, run("a\x1b\t:65\nb:0\na\x1b\t:0\nc:65\n", "produce default -K :").code)
+	got := drain(t, port, "", "exit $(cat)")
+	require.NotEqual(t, exitOK, got.code)
+	require.Contains(t, got.stderr, "1 job cannot run, because an earlier job with the same key has failed")
+	harness.Eventually(t, "the dead letters", func() error {
+		if listed := run("", "group failed g").stdout; strings.Count(listed, "dead-lettered") < 2 {
+			return fmt.Errorf("the failed jobs are %q", listed)
+		}
+		return nil
+	})
+	require.Contains(t, run("", "group describe g").stdout, `
+key        topic    partition  offset  state          waiting jobs
+"a\x1b\t"  default  0          0       dead-lettered  1
+"c"        default  0          3       dead-lettered  0
+
+To unblock a key, run its failed job again, or continue without that job:
+  zue-client group redrive g --topic default --partition 0 --offset 0
+  zue-client group forget g --topic default --partition 0 --offset 0
+To do the same for all failed jobs:
+  zue-client group redrive g
+  zue-client group forget g --dead-lettered
+
+status: blocked_keys
+`)
+	require.Contains(t, run("", "group list").stdout, "blocked_keys")
+	require.Contains(t, run("", "doctor").stdout, `group "g" runs no jobs of 2 keys`)
+	require.Contains(t, run("", "group forget g").stderr, "still has 2 blocked keys")
+	require.Equal(t, ok("group g has forgotten 2 jobs\n"), run("", "group forget g --dead-lettered"))
+	require.Equal(t, exitOK, drain(t, port, "", "exit $(cat)").code)
+	require.Contains(t, run("", "group describe g").stdout, "status: up_to_date")
+}
+
+func TestWorkDoesNotWaitForeverBehindAFailingJob(t *testing.T) {
+	t.Parallel()
+	port, _ := startServer(t)
+	run := runOn(t, port)
+	require.Equal(t, exitOK, run("", "group alter g share.order.by.key=true share.retry.backoff.ms=1").code)
+	require.Equal(t, exitOK, run("b:0\na:1\na:0\n", "produce default -K :").code)
+	got := drain(t, port, "--give-up-after 100ms", "exit $(cat)")
+	require.NotEqual(t, exitOK, got.code)
+	require.Contains(t, got.stderr, "1 job keeps failing")
+}
+
 func TestFailedJobsThatWaitForTheirDeadLetters(t *testing.T) {
 	t.Parallel()
 	port, _ := startServer(t, "job")

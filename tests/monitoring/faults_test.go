@@ -255,6 +255,14 @@ var faults = []fault{
 		shown:  "zue_queue_unwritten",
 		least:  1,
 	},
+	{name: "a key is blocked", cause: blockKey, alerts: []string{"ZueBlockedKeys"}, shown: "zue_queue_blocked", least: 1},
+	{
+		name:   "a scheduled record is overdue",
+		cause:  leaveScheduledRecord,
+		alerts: []string{"ZueOverdueRecords"},
+		shown:  "zue_schedule_overdue",
+		least:  1,
+	},
 }
 
 // refusalAlert fires for each reason.
@@ -738,6 +746,37 @@ func failDeadLetter(s *scene) func() {
 		return nil
 	})
 	require.Regexp(s.t, `group "g" cannot write .*missing.*does not exist`, s.run("doctor").Stdout)
+	return nil
+}
+
+// blockKey rejects a job in a group with order by key, whose dead letter raises no other alert.
+func blockKey(s *scene) func() {
+	job := &kgo.Record{Topic: "default", Key: []byte("k")}
+	require.NoError(s.t, s.kafka().ProduceSync(s.t.Context(), job).FirstErr())
+	require.NoError(s.t, succeeded(s.run("topic create", "dead")))
+	require.NoError(s.t, succeeded(s.run("group alter", "g", "share.order.by.key=true", "errors.deadletterqueue.topic.name=dead")))
+	work := []string{"work", "default", "-b", s.nodes[0].Address(), "-g", "g", "-n", "1", "--", "sh", "-c", "exit 65"}
+	require.NoError(s.t, succeeded(harness.RunClient(s.t, nil, work...)))
+	harness.Eventually(s.t, "the dead letter", func() error { return succeeded(s.run("group failed", "g", "--offset", "0")) })
+	return nil
+}
+
+// leaveScheduledRecord deletes the target of a scheduled record, which a transaction holds back until then.
+func leaveScheduledRecord(s *scene) func() {
+	ctx := s.t.Context()
+	require.NoError(s.t, succeeded(s.run("topic create", "later")))
+	require.NoError(s.t, succeeded(s.run("topic create", "later.zue-schedule", "schedule.enable=true")))
+	producer := s.kafka(kgo.TransactionalID("late"))
+	require.NoError(s.t, producer.BeginTransaction())
+	past := kgo.RecordHeader{Key: "zue-schedule-at", Value: []byte(time.Now().Add(-time.Minute).Format(time.RFC3339))}
+	late := &kgo.Record{Topic: "later.zue-schedule", Key: []byte("id"), Value: []byte("v"), Headers: []kgo.RecordHeader{past}}
+	require.NoError(s.t, producer.ProduceSync(ctx, late).FirstErr())
+	require.NoError(s.t, s.dial(client.Options{}).DeleteTopics(ctx, "later"))
+	require.NoError(s.t, producer.EndTransaction(ctx, kgo.TryCommit))
+	s.await("zue_schedule_overdue", 1, 1)
+	doctor := s.run("doctor")
+	require.Equal(s.t, 1, doctor.Code)
+	require.Regexp(s.t, `URGENT: .*1 scheduled record is overdue`, doctor.Stdout)
 	return nil
 }
 

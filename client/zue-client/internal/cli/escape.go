@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"regexp"
 	"strconv"
 	"strings"
 	"unicode/utf8"
@@ -30,4 +31,18 @@ func Printable(text string) string {
 		text = text[size:]
 	}
 	return b.String()
+}
+
+var plainWord = regexp.MustCompile(`^[\w.:@/-]+$`)
+
+// GroupArgument returns the name of a group as an argument of a command that the user can paste into a shell. It returns
+// a placeholder for a name that cannot be shown, or that would be taken for a flag.
+func GroupArgument(name string) string {
+	switch {
+	case strings.HasPrefix(name, "-") || Printable(name) != name:
+		return "<group>"
+	case plainWord.MatchString(name):
+		return name
+	}
+	return "'" + strings.ReplaceAll(name, "'", `'\''`) + "'"
 }

@@ -39,6 +39,14 @@ func (a *app) describeGroup(ctx context.Context, c *client.Client, args []string
 	var text cli.Table
 	if g.Type == api.ShareGroup {
 		addQueues(&text, &g)
+		// The settings are unknown if the user may not see them, but the status still says whether keys are blocked.
+		if strings.EqualFold(settings["share.order.by.key"], "true") || g.Status == api.GroupBlockedKeys {
+			blocked, err := client.Call(ctx, c, api.ListBlockedKeys, api.GroupName{Group: g.Name})
+			if err != nil {
+				a.Warn("the blocked keys are not shown: %v", err)
+			}
+			addBlockedKeys(&text, &g, &blocked)
+		}
 	} else {
 		addPartitions(&text, &g)
 	}

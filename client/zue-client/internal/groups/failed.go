@@ -3,6 +3,7 @@ package groups
 import (
 	"context"
 	"fmt"
+	"slices"
 
 	"github.com/spf13/cobra"
 
@@ -23,21 +24,46 @@ type jobRange struct {
 	State     string `json:"state"`
 }
 
-// addJobTopicFlag adds --topic. An empty value is refused, because an unset variable in a script must not select all
-// topics.
-func (a *app) addJobTopicFlag(cmd *cobra.Command, topic *string) {
-	cmd.Flags().StringVar(topic, "topic", "", "only the jobs of this `topic`")
+// addJobFlags adds the flags that select failed jobs. An empty --topic is refused, because an unset variable in a script
+// must not select all topics.
+func (a *app) addJobFlags(cmd *cobra.Command, query *api.JobQuery) {
+	flags := cmd.Flags()
+	flags.StringVar(&query.Topic, "topic", "", "only the jobs of this `topic`")
+	partition := flags.Int32("partition", 0, "only the jobs of the partition with this `number`")
+	offset := flags.Uint64("offset", 0,
+		"only the job at this `offset`; needs --topic and --partition if several partitions have such a failed job")
 	cli.CompleteFlag(cmd, "topic", a.TopicNames())
-	cmd.PreRunE = func(cmd *cobra.Command, _ []string) error {
-		if cmd.Flags().Changed("topic") && *topic == "" {
+	cmd.PreRunE = func(*cobra.Command, []string) error {
+		if flags.Changed("topic") && query.Topic == "" {
 			return program.Usagef(`--topic "": must not be empty`)
+		}
+		if *partition < 0 {
+			return program.Usagef("--partition %d: must not be negative", *partition)
+		}
+		if flags.Changed("partition") {
+			query.Partition = partition
+		}
+		if flags.Changed("offset") {
+			query.Offset = offset
 		}
 		return nil
 	}
 }
 
+// noSuchJob returns the error for an --offset that has selected no job.
+func noSuchJob(query api.JobQuery) error {
+	where := fmt.Sprint("offset ", *query.Offset)
+	if query.Partition != nil {
+		where += fmt.Sprint(" of partition ", *query.Partition)
+	}
+	if query.Topic != "" {
+		where += fmt.Sprintf(" in topic %q", query.Topic)
+	}
+	return fmt.Errorf(`there is no failed job at %s: "zue-client group failed" lists the failed jobs`, where)
+}
+
 func (a *app) failedJobsCommand() *cobra.Command {
-	var topic string
+	var query api.JobQuery
 	cmd := &cobra.Command{
 		Use:   "failed [<group>...]",
 		Short: "List the offsets of the dropped and dead-lettered jobs of share groups",
@@ -54,17 +80,17 @@ A job stays in the list until "group redrive" delivers it again, or "group forge
 		Args: cobra.ArbitraryArgs, ValidArgsFunction: cli.Positions(a.GroupNames()),
 		RunE: a.OnServer(func(cmd *cobra.Command, s cli.Server, args []string) error {
 			return a.withLeader(cmd.Context(), s, func(_ context.Context, c *client.Client) error {
-				return a.listFailedJobs(cmd.Context(), c, args, topic) // each group gets its own timeout
+				return a.listFailedJobs(cmd.Context(), c, args, query) // each group gets its own timeout
 			})
 		}),
 	}
-	a.addJobTopicFlag(cmd, &topic)
+	a.addJobFlags(cmd, &query)
 	return cmd
 }
 
 // listFailedJobs implements "group failed". It prints the records ("jobs") on which the named share groups, or all of
 // them, have given up.
-func (a *app) listFailedJobs(ctx context.Context, c *client.Client, groups []string, topic string) error {
+func (a *app) listFailedJobs(ctx context.Context, c *client.Client, groups []string, query api.JobQuery) error {
 	if len(groups) == 0 {
 		all, err := a.allGroups(ctx, c)
 		if err != nil {
@@ -79,7 +105,8 @@ func (a *app) listFailedJobs(ctx context.Context, c *client.Client, groups []str
 	var ranges []jobRange
 	complete := true
 	for _, group := range groups {
-		response, err := c.FailedJobs(a.Limit(ctx), api.JobQuery{Group: group, Topic: topic})
+		query.Group = group
+		response, err := c.FailedJobs(a.Limit(ctx), query)
 		if err != nil {
 			return fmt.Errorf("list the failed jobs of group %q: %w", group, err)
 		}
@@ -87,6 +114,9 @@ func (a *app) listFailedJobs(ctx context.Context, c *client.Client, groups []str
 		ranges = append(ranges, a.jobRanges(group, response.Jobs)...)
 		// Unwritten and Unlisted count failed jobs whose offsets the server cannot report.
 		complete = complete && response.Unwritten == 0 && response.Unlisted == 0
+	}
+	if len(ranges) == 0 && query.Offset != nil {
+		return noSuchJob(query)
 	}
 	if len(ranges) == 0 && complete {
 		return a.PrintList("no failed jobs\n", nil)
@@ -143,7 +173,7 @@ func jobTable(ranges []jobRange) string {
 }
 
 func (a *app) redriveCommand() *cobra.Command {
-	var topic string
+	var query api.JobQuery
 	cmd := a.admin(&cobra.Command{
 		Use:   "redrive <group>",
 		Short: "Deliver the dead-lettered and dropped jobs of a share group again",
@@ -154,23 +184,31 @@ repeat a redrive that was interrupted.
 Jobs whose records have expired or were compacted away cannot be retried: redrive lists them and leaves them failed.
 Jobs of deleted topics are not listed. redrive neither reads nor changes the dead-letter topic.`,
 		Example: `  zue-client group redrive resize
-  zue-client group redrive resize --topic images`,
+  zue-client group redrive resize --topic images
+  zue-client group redrive resize --topic images --partition 2 --offset 1500`,
 		Args: cli.WantArgs("group"), ValidArgsFunction: cli.Positions(a.GroupNames()),
 	}, func(ctx context.Context, c *client.Client, args []string) error {
-		return a.redrive(ctx, c, args[0], topic)
+		query.Group = args[0]
+		return a.redrive(ctx, c, query)
 	})
-	a.addJobTopicFlag(cmd, &topic)
+	a.addJobFlags(cmd, &query)
 	return cmd
 }
 
 // redrive implements "group redrive", which makes a share group deliver the records that it has given up on again. The
-// command exits with code 1 if the group no longer knows the offsets of some of them.
-func (a *app) redrive(ctx context.Context, c *client.Client, group, topic string) error {
-	response, err := c.RedriveJobs(ctx, api.JobQuery{Group: group, Topic: topic})
+// command exits with code 1 if the group no longer knows the offsets of some of them, or if it cannot deliver the one job
+// that was asked for.
+func (a *app) redrive(ctx context.Context, c *client.Client, query api.JobQuery) error {
+	group := query.Group
+	response, err := c.RedriveJobs(ctx, query)
 	if err != nil {
 		return err
 	}
 	a.warnOfUnlisted(group, &response)
+	missedJob := query.Offset != nil && response.Jobs.Count == 0
+	if missedJob && response.Removed.Count == 0 {
+		return noSuchJob(query)
+	}
 	text := fmt.Sprintf("group %s will deliver %s again\n",
 		cli.Printable(group), units.Count(response.Jobs.Count, "job"))
 	removed := a.jobRanges(group, response.Removed)
@@ -179,7 +217,7 @@ func (a *app) redrive(ctx context.Context, c *client.Client, group, topic string
 			jobTable(removed)
 	}
 	err = a.Print(text, map[string]any{"group": group, "redriven": response.Jobs.Count, "removed": removed})
-	if err == nil && response.Unlisted > 0 {
+	if err == nil && (response.Unlisted > 0 || missedJob) {
 		return program.ErrReported
 	}
 	return err
@@ -192,29 +230,52 @@ func (a *app) forgetJobsCommand() *cobra.Command {
 		Use:   "forget <group>",
 		Short: "Accept the loss of the jobs that a share group has dropped",
 		Long: `forget removes the dropped jobs from the list that "group failed" shows. They can then no longer be
-redriven, and "zue-client doctor" and the alert for dropped jobs stop reporting them. No topic is changed.`,
+redriven, and "zue-client doctor" and the alert for dropped jobs stop reporting them. No topic is changed.
+
+With --offset, forget removes one job, whether or not it has a dead letter. In a group with share.order.by.key=true, the
+later jobs of a forgotten job's key then run without it.`,
 		Example: `  zue-client group forget resize
-  zue-client group forget resize --dead-lettered`,
+  zue-client group forget resize --dead-lettered
+  zue-client group forget resize --topic images --partition 2 --offset 1500`,
 		Args: cli.WantArgs("group"), ValidArgsFunction: cli.Positions(a.GroupNames()),
 		RunE: a.OnServer(func(cmd *cobra.Command, s cli.Server, args []string) error {
 			group := args[0]
-			if err := a.Confirm(cmd.Context(), s, yes, "forget failed jobs of group "+group); err != nil {
+			jobs := "failed jobs"
+			if selection.Offset != nil {
+				jobs = fmt.Sprint("the failed job at offset ", *selection.Offset)
+			}
+			if err := a.Confirm(cmd.Context(), s, yes, "forget "+jobs+" of group "+group); err != nil {
 				return err
 			}
 			selection.Group = group
 			return a.withLeader(cmd.Context(), s, func(ctx context.Context, c *client.Client) error {
-				response, err := c.ForgetJobs(ctx, selection)
-				if err != nil {
-					return err
-				}
-				text := fmt.Sprintf("group %s has forgotten %s\n",
-					cli.Printable(group), units.Count(response.Jobs.Count, "job"))
-				return a.Print(text, map[string]any{"group": group, "forgotten": response.Jobs.Count})
+				return forget(ctx, a, c, selection)
 			})
 		}),
 	}
-	a.addJobTopicFlag(cmd, &selection.Topic)
+	a.addJobFlags(cmd, &selection.JobQuery)
 	cmd.Flags().BoolVar(&selection.DeadLettered, "dead-lettered", false, "also forget the jobs that have dead letters")
 	cli.AddYes(cmd, &yes)
 	return cmd
+}
+
+// forget implements "group forget".
+func forget(ctx context.Context, a *app, c *client.Client, selection api.JobsToForget) error {
+	group := selection.Group
+	response, err := c.ForgetJobs(ctx, selection)
+	switch {
+	case err != nil:
+		return err
+	case selection.Offset != nil && response.Jobs.Count == 0:
+		return noSuchJob(selection.JobQuery)
+	case selection.Offset == nil && !selection.DeadLettered:
+		// The jobs are forgotten even if this fails, as it does with a leader of an earlier release.
+		blocked, _ := client.Call(ctx, c, api.ListBlockedKeys, api.GroupName{Group: group})
+		if slices.ContainsFunc(blocked.Keys, func(k api.BlockedKey) bool { return k.State == "dead-lettered" }) {
+			a.Warn("group %q still has %s, because jobs with dead letters were not forgotten: "+
+				"redrive them, or add --dead-lettered", group, units.Count(blocked.Count, "blocked key"))
+		}
+	}
+	text := fmt.Sprintf("group %s has forgotten %s\n", cli.Printable(group), units.Count(response.Jobs.Count, "job"))
+	return a.Print(text, map[string]any{"group": group, "forgotten": response.Jobs.Count})
 }

@@ -67,7 +67,8 @@ A record is retried until it is accepted or rejected, unless the group has a dea
 work assumes that a failing command is broken if it has never accepted or rejected a record, or has failed for five new
 records in a row. It then slows down, and uses up no record's last attempt. With --until-empty, work stops with an error
 if the command is broken, or if only records that keep failing are left, and nothing succeeds for --give-up-after.
-"zue-client group failed" lists the records on which the group has given up.
+It also stops with an error if all remaining records wait behind failed records of their keys, in a group with
+share.order.by.key=true. "zue-client group failed" lists the records on which the group has given up.
 
 work renews the record's lock while the command runs, even across a change of leader. If the lock is lost, the command
 can run again for the same record, but --output appends the result only once. Empty output is not appended.
@@ -156,6 +157,7 @@ type queueState struct {
 	expectsMore    bool      // the last response had no records, but the group will deliver some later
 	locked         int       // records that had a lock at the last response
 	failing        int       // delayed records that kept failing at the last response
+	blocked        int       // delayed records that waited behind failed or failing jobs at the last response
 }
 
 // work implements "zue-client work", which runs a command for each record of a share group.
@@ -226,7 +228,7 @@ func (w *queueWorker) runJobs(ctx context.Context) (err error) {
 			// The queue is empty, and --until-empty is set.
 			if running == 0 {
 				w.warnOfLocks()
-				err = cmp.Or(err, w.failingJobsError())
+				err = cmp.Or(err, w.failingJobsError(), w.blockedJobsError())
 				break
 			}
 			awaitJob() // if this job fails, its record returns to the queue
@@ -267,23 +269,35 @@ func (w *queueWorker) failingJobsError() error {
 		units.Count(w.queue.failing, "job"), units.Verb(w.queue.failing, "keeps", "keep"), w.adviceWithoutLimit())
 }
 
+// blockedJobsError returns an error if the queue has nothing to deliver now, but has jobs whose keys are blocked.
+func (w *queueWorker) blockedJobsError() error {
+	if w.queue.blocked == 0 {
+		return nil
+	}
+	return fmt.Errorf(`%s cannot run, because an earlier job with the same key has failed: "zue-client group describe %s" `+
+		"shows the failed jobs, and how to redrive or forget them",
+		units.Count(w.queue.blocked, "job"), cli.GroupArgument(w.group))
+}
+
 // waitsIfEmpty reports whether the worker should wait for records if none is available. With --until-empty, it waits
 // only if the group will deliver more later, such as delayed retries.
 func (w *queueWorker) waitsIfEmpty() bool { return !w.untilEmpty || w.queue.expectsMore }
 
 // receiveResponse is the JSON response to POST /v1/queues/{group}/receive. If it has no deliveries, Locked and Delayed
 // count the records that workers hold, and those that wait for a retry or an open transaction. Failing counts the
-// delayed records that keep failing, in a group without a delivery limit.
+// delayed records that keep failing, in a group without a delivery limit, and Blocked those that wait behind a failed or
+// failing job of their key.
 type receiveResponse struct {
 	Deliveries []struct {
 		Receipt string
 		Count   int `json:"delivery_count"`
 		Record  json.RawMessage
 	}
-	LockMillis               int64 `json:"lock_ms"`
-	BackoffMillis            int64 `json:"backoff_ms"`
-	DeliveryLimit            int   `json:"delivery_limit"`
-	Locked, Delayed, Failing int
+	LockMillis       int64 `json:"lock_ms"`
+	BackoffMillis    int64 `json:"backoff_ms"`
+	DeliveryLimit    int   `json:"delivery_limit"`
+	Locked, Delayed  int
+	Failing, Blocked int
 }
 
 // receive acquires up to limit records from the share group as jobs. It stops retrying when ctx is canceled.
@@ -329,13 +343,14 @@ func (w *queueWorker) noteQueueState(response *receiveResponse) {
 	w.queue.groupExists = true
 	w.queue.locked = response.Locked
 	w.queue.failing = response.Failing
+	w.queue.blocked = response.Blocked
 	lockDuration := time.Duration(response.LockMillis) * time.Millisecond
 	// If a response was lost, records may be locked for this worker without its knowledge, and will come back when the
 	// locks expire. Allow --timeout more for that, because the election of a new leader restarts the locks.
 	mayOwnLocks := response.Locked > 0 && time.Since(w.queue.lostResponseAt) < lockDuration+w.app.Timeout
 	// Jobs that keep failing are retried forever, so waiting for them must end.
 	awaitsFailing := response.Failing > 0 && w.guard.sinceSuccess() < w.giveUpAfter
-	w.queue.expectsMore = response.Delayed > response.Failing || awaitsFailing || mayOwnLocks
+	w.queue.expectsMore = response.Delayed > response.Failing+response.Blocked || awaitsFailing || mayOwnLocks
 }
 
 // jobs returns a job for each record that the share group has delivered from topic.
