@@ -34,7 +34,7 @@ func TestOffsetsAreNotCalledRecords(t *testing.T) {
 func TestSettingsAreComplete(t *testing.T) {
 	b := newBrowser(t, zuetest.Start(t).Addrs()[0], "")
 	b.open("topics/default/settings")
-	b.see("#list", "41 settings")
+	b.see("#list", "42 settings")
 	b.see("tbody tr", "Kafka's producers", "storage", "local\tthe same")
 	b.see("tbody tr", "min.insync.replicas")
 	b.see("tbody tr:last-child", "unclean.leader.election.enable", "No effect")

@@ -65,7 +65,7 @@ function asProblem(error, maybeApplied) {
 export async function get(resource, parameters, signal, timeout = readTimeout) {
   try {
     // Without a quorum, the console shows the topics, users, roles and schemas that this node has, with a warning.
-    const stale = /^(topics|users|roles|subjects|schemas)/.test(resource) || null;
+    const stale = /^(topics(?!\/[^/]+\/schedule$)|users|roles|subjects|schemas)/.test(resource) || null;
     const options = { signal: AbortSignal.any([signal, AbortSignal.timeout(timeout)]) };
     const response = await send(resource + query({ ...parameters, stale }), options);
     if (stale) document.getElementById("stale").hidden = !response.headers.has("Zue-Stale");

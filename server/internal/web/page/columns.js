@@ -32,6 +32,17 @@ export function fields(record) {
 
 export const clipped = (content) => el("div", { class: "preview" }, content);
 
+/**
+ * excerptCell shows the beginning of a key or a value, in the form in which lists of the API have it.
+ * @param {{text?: string, base64?: string, bytes: number}} data
+ * @returns {HTMLElement}
+ */
+export function excerptCell({ text, base64, bytes }) {
+  if (bytes === 0) return quiet("empty");
+  const isCut = bytes > (base64 ? atob(base64) : new TextEncoder().encode(text)).length;
+  return clipped([base64 ? [quiet("base64 "), base64] : text, isCut && "…"]);
+}
+
 // recordLink returns a link that opens a record of the view's list.
 export function recordLink(view, record, text) {
   const label = `Offset ${record.offset} of partition ${record.partition}`;

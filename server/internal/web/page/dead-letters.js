@@ -1,9 +1,9 @@
 // The tab with the failed jobs of a queue. The group itself knows which jobs can be sent back. Their reasons and contents are in the
 // dead-letter topic, if the group has one.
 
-import { change, get, path, query } from "./api.js";
+import { change, get, path, Problem, query } from "./api.js";
 import { clipped, recordLink } from "./columns.js";
-import { badge, button, code, el, emptyState, link, patch, quiet } from "./dom.js";
+import { badge, button, code, el, emptyState, link, patch, quiet, rowButton } from "./dom.js";
 import { openConfirmation } from "./form.js";
 import { count, exact, moment } from "./format.js";
 import { marked, preview } from "./payload.js";
@@ -15,7 +15,7 @@ import { address, notify } from "./view.js";
 
 const maxDroppedRows = 100;
 
-const droppedReasons = {
+export const droppedReasons = {
   rejected: "Rejected by a worker",
   exhausted: "Out of delivery attempts",
   expired: "Removed before it was done",
@@ -57,7 +57,10 @@ const rangesOf = (jobs) => (jobs.partitions ?? []).flatMap(({ ranges, ...partiti
 /** @type {(ranges: Array<{first: number, last: number}>) => number} */
 const sizeOf = (ranges) => ranges.reduce((sum, r) => sum + r.last - r.first + 1, 0);
 
-const jobLink = ({ topic, partition }, offset, text) => link(address(["topics", topic], { record: `${partition}-${offset}` }), text);
+/** @type {(job: {topic: string, partition: number, offset: number}) => string} */
+export const jobName = ({ topic, partition, offset }) => `${topic}/${partition} @ ${offset}`;
+
+export const jobLink = ({ topic, partition }, offset, text) => link(address(["topics", topic], { record: `${partition}-${offset}` }), text);
 
 function failedJobs(view, group, { jobs, unlisted, unwritten_dead_letters: unwritten = 0 }) {
   const dropped = rangesOf(jobs).filter((range) => range.state !== "dead-lettered");
@@ -79,17 +82,21 @@ function failedJobs(view, group, { jobs, unlisted, unwritten_dead_letters: unwri
     unwritten > 0 && el("p", { class: "note" }, `Zue cannot list or send back ${count(unwritten, "job")} until the dead letters are written.`),
     unlisted > 0 && el("p", { class: "note" },
       `The queue no longer knows the offsets of ${count(unlisted, "older job")}, so it cannot send them back.`),
-    dropped.length > 0 && droppedTable(dropped),
+    dropped.length > 0 && droppedTable(view, group, dropped),
     !topic && emptyState("This queue has no dead-letter topic that you may see", "Without one, it keeps only the offsets of failed jobs. ",
       "To get a dead letter for each one, set ", code("errors.deadletterqueue.topic.name"), " under Settings."),
   ];
 }
 
-function droppedTable(ranges) {
+function droppedTable(view, group, dropped) {
+  // If they fit, the jobs have a row each, and with it their own buttons.
+  const singly = (r) => Array.from({ length: sizeOf([r]) }, (_, i) => ({ ...r, first: r.first + i, last: r.first + i }));
+  const ranges = sizeOf(dropped) <= maxDroppedRows ? dropped.flatMap(singly) : dropped;
   const columns = [
     { title: "Dropped jobs", cell: (r) => jobLink(r, r.first, `${r.topic}/${r.partition} @ ${r.first}${r.last > r.first ? "–" + r.last : ""}`) },
     { title: "Reason", cell: (r) => droppedReasons[r.state] ?? r.state },
     { title: "Jobs", numeric: true, cell: (r) => exact(r.last - r.first + 1) },
+    ...jobActions(view, group, (r) => r.first === r.last && { ...r, offset: r.first }),
   ];
   return [
     table(columns, ranges.slice(0, maxDroppedRows)),
@@ -130,18 +137,20 @@ function letterColumns(view, { group, failed }, latest) {
   const waiting = rangesOf(failed.jobs);
   const listsAll = failed.unlisted === 0 && sizeOf(waiting) === failed.jobs.count;
   const visibleTopics = new Set(group.offsets.map((offset) => offset.topic));
-  const state = (letter) => {
+  const isLatest = (letter) => latest.get(jobKey(letter)).id === recordId(letter);
+  const failedJob = (letter) => {
     const { topic, partition, offset } = jobOf(letter);
-    if (latest.get(jobKey(letter)).id !== recordId(letter)) return badge("idle", "Sent back", "The job has a later dead letter");
-    const contains = (r) => r.topic === topic && String(r.partition) === partition && r.first <= offset && offset <= r.last;
-    if (waiting.some(contains)) return badge("bad", "Failed");
+    const range = waiting.find((r) => r.topic === topic && String(r.partition) === partition && r.first <= offset && offset <= r.last);
+    return isLatest(letter) && range !== undefined && { ...range, offset: Number(offset) };
+  };
+  const state = (letter) => {
+    const { topic } = jobOf(letter);
+    if (!isLatest(letter)) return badge("idle", "Sent back", "The job has a later dead letter");
+    if (failedJob(letter)) return badge("bad", "Failed");
     if (!listsAll || !visibleTopics.has(topic)) return badge("idle", "Unknown", "The queue's list of failed jobs does not cover this job");
     return badge("idle", "Cleared", "The queue no longer lists this job as failed, because it was sent back or forgotten");
   };
-  const job = (letter) => {
-    const { topic, partition, offset } = jobOf(letter);
-    return jobLink({ topic, partition }, offset, `${topic}/${partition} @ ${offset}`);
-  };
+  const job = (letter) => jobLink(jobOf(letter), jobOf(letter).offset, jobName(jobOf(letter)));
   return [
     { title: "Time", cell: (r) => recordLink(view, r, moment(r.timestamp)) },
     { title: "Status", cell: state },
@@ -149,7 +158,46 @@ function letterColumns(view, { group, failed }, latest) {
     { title: "Attempts", numeric: true, cell: (r) => header(r, "delivery.count") },
     { title: "Job", cell: job },
     { title: "Value", cell: (r) => clipped(preview(r, "value", { whenNull: "not copied", search })) },
+    ...jobActions(view, group, failedJob),
   ];
+}
+
+/**
+ * jobActions returns the column with the buttons for single failed jobs, or no column if the user may not use them.
+ * @param {object} view
+ * @param {{name: string, permissions: {reset: boolean}}} group
+ * @param {(row: object) => {topic: string, partition: number, offset: number, state: string} | false} jobOfRow
+ * @returns {Array<object>}
+ */
+export function jobActions(view, { name, permissions }, jobOfRow) {
+  const buttons = (job) => job && el("div", { class: "actions" },
+    job.state !== "expired" && rowButton("Send back", jobName(job), () => openRedriveJob(view, name, job)),
+    rowButton("Forget", jobName(job), () => openForgetJob(view, name, job)));
+  return permissions.reset ? [{ cell: (row) => buttons(jobOfRow(row)) }] : [];
+}
+
+// changeJob redrives or forgets one job. It throws a Problem if the job is not affected.
+async function changeJob(view, action, name, { topic, partition, offset }) {
+  const { jobs, removed } = await change("POST", `queues/-/${action}` + query({ name }), { topic, partition, offset });
+  view.refresh();
+  if (removed?.count > 0) throw new Problem({ detail: "the job's record no longer exists: the job remains failed until you forget it" });
+  if (jobs.count === 0) throw new Problem({ detail: "the queue no longer lists this job as failed: it was already sent back or forgotten" });
+}
+
+function openRedriveJob(view, name, job) {
+  const consequence = ["The queue ", el("b", {}, name), ` delivers the job ${jobName(job)} again. Other groups see no duplicate.`];
+  openConfirmation({ title: "Send a job back", consequence, action: "Send back", harmless: true }, async () => {
+    await changeJob(view, "redrive", name, job);
+    notify(`Sent back the job ${jobName(job)}.`);
+  });
+}
+
+function openForgetJob(view, name, job) {
+  const consequence = `The job ${jobName(job)} can then no longer be sent back. If it blocks its key, the key's later jobs run without it.`;
+  openConfirmation({ title: "Forget a job", consequence, action: "Forget" }, async () => {
+    await changeJob(view, "forget", name, job);
+    notify(`Forgot the job ${jobName(job)}.`);
+  });
 }
 
 function openRedrive(view, name, jobs) {

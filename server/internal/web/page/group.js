@@ -1,6 +1,7 @@
 // The view of one group.
 
 import { change, query } from "./api.js";
+import { blockedKeysTab } from "./blocked-keys.js";
 import { Chart } from "./chart.js";
 import { deadLettersTab } from "./dead-letters.js";
 import { $, button, el, facts, heading, link, patch, quiet, tabs } from "./dom.js";
@@ -119,7 +120,7 @@ function tabLinks({ name, type, permissions }) {
   return {
     Offsets: to(),
     Members: to("members"),
-    ...(type === "share" && { "Dead letters": to("dead-letters") }),
+    ...(type === "share" && { "Dead letters": to("dead-letters"), "Blocked keys": to("blocked-keys") }),
     ...(permissions.see_settings && { Settings: to("settings") }),
   };
 }
@@ -127,6 +128,7 @@ function tabLinks({ name, type, permissions }) {
 // openTab returns a tab's element, and its function show, which gets the group after each refresh.
 function openTab(view, name, tabName) {
   if (tabName === "dead-letters") return deadLettersTab(view, name);
+  if (tabName === "blocked-keys") return blockedKeysTab(view, name);
   if (tabName === "settings") return settingsTab(view, name);
   const list = new List(view, tabName === "members" ? memberList : offsetList);
   const showOffsets = ({ type, offsets, uncommitted = [], lost, blocked }) => {

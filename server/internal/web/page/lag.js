@@ -24,7 +24,7 @@ const statuses = {
 };
 
 /**
- * groupStatus returns the status of a group as badges. That for failed jobs is a link to them.
+ * groupStatus returns the status of a group as badges. Those for failed jobs and blocked keys are links to them.
  * @param {{name: string, status?: string, lost?: number, failed_jobs?: number, unwritten_dead_letters?: number, failing_jobs?: number}} group
  * @returns {Array}
  */
@@ -32,6 +32,7 @@ export function groupStatus({ name, status, lost, failed_jobs = 0, unwritten_dea
   const failed = failed_jobs + unwritten_dead_letters;
   const badges = [
     statuses[status] && badge(...statuses[status]),
+    status === "blocked_keys" && el("a", { href: address(["groups", name, "blocked-keys"]), class: "badge bad" }, "Keys are blocked"),
     lost > 0 && badge("bad", count(lost, "lost record"), "Retention or a trim has removed records before the group read them"),
     failed > 0 && el("a", { href: address(["groups", name, "dead-letters"]), class: "badge bad" }, count(failed, "failed job")),
     failing_jobs > 0 && badge("bad", count(failing_jobs, "failing job"), "The queue keeps retrying jobs that have failed 5 times or more"),

@@ -8,6 +8,7 @@ import { bytes, bytesPerSecond, compact, count, exact, latency, number } from ".
 import { groupLink } from "./groups.js";
 import { bestStatus, fromHealth, health, mayMonitor, onHealth, rate, ratesAreCurrent, serverNow } from "./health.js";
 import { groupStatus, lagRecords, lagTime, lagTrend } from "./lag.js";
+import { overdueSchedules } from "./schedule.js";
 import { welcome } from "./snippets.js";
 import { table } from "./table.js";
 import { topicLink } from "./topics.js";
@@ -38,6 +39,7 @@ export function overviewView(view) {
   return [
     heading("Overview"),
     summary,
+    overdueSchedules(view),
     guide.element,
     charts(view),
     laggingGroups(view, showGroups),

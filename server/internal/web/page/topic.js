@@ -8,6 +8,7 @@ import { groupList } from "./groups.js";
 import { rate } from "./health.js";
 import { openProduce } from "./produce.js";
 import { recordsTab } from "./records.js";
+import { scheduleBadges, scheduledTab, watchSchedules } from "./schedule.js";
 import { settingsList } from "./settings.js";
 import { subjectLink, subjectsOf } from "./subjects.js";
 import { List, numeric } from "./table.js";
@@ -17,13 +18,22 @@ import { address, go, notify } from "./view.js";
 export function topicView(view, name, tabName) {
   const tab = openTab(view, name, tabName);
   const actions = el("div", { class: "actions change" });
-  const summary = el("div");
+  const [summary, navigation] = [el("div"), el("div")];
   let subjects = {};
+  let schedule, scheduleIsCurrent, lastTopic;
   subjectsOf(name, view.signal).then((found) => {
     subjects = found;
     if (found.key || found.value || found.failed) view.refresh();
   });
-  const show = (topic) => {
+  const to = (...tail) => address(["topics", name, ...tail]);
+  const showSummary = (topic) => {
+    patch(navigation, tabs({
+      Records: to(),
+      ...((schedule || tabName === "scheduled") && { Scheduled: to("scheduled") }),
+      Partitions: to("partitions"),
+      Groups: to("groups"),
+      Settings: to("settings"),
+    }, address(view.names)));
     patch(summary, facts({
       ...(topicBadges(topic).some(Boolean) && { State: topicBadges(topic) }),
       Partitions: exact(topic.partitions.length),
@@ -32,22 +42,33 @@ export function topicView(view, name, tabName) {
       "Records/s": rate(topic.records_per_second, number),
       "Bytes/s": rate(topic.bytes_per_second, bytes),
       ...(topic.retention && { Policy: policy(topic.retention), Retention: retention(topic.retention) }),
+      ...(schedule && { Scheduled: scheduleIsCurrent ? scheduleBadges(schedule) : quiet("unknown") }),
       ...(subjects.failed && { Schemas: quiet("unknown") }),
       ...(subjects.key && { "Key schema": subjectLink(subjects.key) }),
       ...(subjects.value && { "Value schema": subjectLink(subjects.value) }),
     }));
+  };
+  watchSchedules(view, (schedules) => {
+    scheduleIsCurrent = schedules !== null;
+    if (schedules) {
+      schedule = schedules.find((s) => s.name === name || s.target === name);
+      tab.showSchedule?.(schedule);
+    }
+    if (schedule && lastTopic) showSummary(lastTopic);
+  });
+  const show = (topic) => {
+    lastTopic = topic;
+    showSummary(topic);
     patch(actions,
       topic.permissions.write && !topic.importing && button("Produce a record", () => openProduce(view, topic, tab.reload), "primary"),
       topic.permissions.add_partitions && !topic.importing && button("Add partitions", () => openGrow(view, topic)),
       topic.permissions.delete && button("Delete", () => openDelete(name)));
     tab.show?.(topic);
   };
-  const to = (...tail) => address(["topics", name, ...tail]);
-  const links = { Records: to(), Partitions: to("partitions"), Groups: to("groups"), Settings: to("settings") };
   return [
     heading(name, { parent: link("#/topics", "Topics") }, actions),
     view.poll({ resource: path("topics", name), show },
-      summary, tabs(links, address(view.names)), el("section", {}, tab.element), tab.below),
+      summary, navigation, el("section", {}, tab.element), tab.below),
   ];
 }
 
@@ -55,6 +76,8 @@ function openTab(view, name, tabName) {
   switch (tabName) {
     case "partitions":
       return partitionsTab(view, name);
+    case "scheduled":
+      return scheduledTab(view);
     case "groups":
       return { element: groupList(view, name) };
     case "settings":
