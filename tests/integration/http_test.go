@@ -47,6 +47,11 @@ func TestSchedulingPage(t *testing.T) {
 	runPage(t, "docs/guides/scheduling.md", "kcat")
 }
 
+func TestQueueOrderPage(t *testing.T) {
+	t.Parallel()
+	runPage(t, "docs/guides/queue-order.md")
+}
+
 // runPage runs the commands of a page in one shell, and compares their output. programs are those that it needs besides
 // curl and jq.
 func runPage(t *testing.T, path string, programs ...string) {

@@ -9,7 +9,8 @@ import (
 
 const settingsHead = `# Group settings
 
-Names and defaults are Kafka's, except for the retry backoff and the default isolation level. The guides to
+Names and defaults are Kafka's, except for the default isolation level, and for the retry backoff and
+[order by key](../guides/queue-order.md), which Kafka does not have. The guides to
 [consumer groups](../guides/groups.md#settings) and [work queues](../guides/queues.md#settings) say how to change them.
 `
 
