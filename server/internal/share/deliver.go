@@ -257,6 +257,7 @@ func (t *acquirer) take(q *queue, p *Partition) []Range {
 	q.prepareOrder(t.settings)
 	if q.order != nil {
 		undelivered = 0 // new offsets become queued when their keys are read
+		q.order.queueDueRetries()
 		if !planted.Bug("retry before the keys are read") {
 			t.orderedEnd = q.order.cursor
 		}

@@ -53,6 +53,9 @@ type order struct {
 	outOfTurn  map[uint64]bool
 	// lockWithoutRecord, if not nil, is a locked offset whose key is unknown.
 	lockWithoutRecord *uint64
+	// delayedBehind has the delayed offsets that were not heads when they joined. They stay delayed, so that a job whose
+	// turn comes early still waits for the time that its worker has asked for.
+	delayedBehind []uint64
 
 	readUntil time.Time // when other fetches stop waiting for the read of keys in progress
 	charged   linesSize

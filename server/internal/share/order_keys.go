@@ -252,6 +252,26 @@ func (o *order) join(k OffsetKey) (mustQueue bool) {
 		}
 		return state != queued
 	}
-	// A job that would be retried loses its count of failures and its delay, and waits for its turn.
-	return !mayRun && (run != nil && run.lock == nil || state == delayed)
+	if state == delayed && !mayRun {
+		o.delayedBehind = append(o.delayedBehind, k.Offset)
+	}
+	// A job that would be retried loses its count of failures, and waits for its turn.
+	return !mayRun && run != nil && run.lock == nil
+}
+
+// queueDueRetries makes the delayed jobs queued whose delay has ended before their turn has come. It must be called before
+// a fetch takes retries.
+func (o *order) queueDueRetries() {
+	q := o.queue
+	now := q.group.machine.uptime()
+	o.delayedBehind = slices.DeleteFunc(o.delayedBehind, func(offset uint64) bool {
+		if _, isHead := o.lines.Behind(offset); isHead || q.parked.stateAt(offset) != delayed {
+			return true
+		}
+		isDue := q.parked.spans[q.parked.search(offset)].due <= now
+		if isDue {
+			q.park(parkedSpan{first: offset, end: offset + 1, state: queued})
+		}
+		return isDue
+	})
 }

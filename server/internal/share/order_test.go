@@ -148,6 +148,28 @@ func TestARedrivenJobWaitsForTheRunningOne(t *testing.T) {
 	require.Equal(t, []uint64{0}, k.fetch("w", 10))
 }
 
+func TestARetryKeepsItsDelayBehindARedrivenJob(t *testing.T) {
+	for _, delayEndsFirst := range []bool{false, true} {
+		k := newKeyed(t, "a", "a")
+		k.settings.Ordering.BlockOnFailure = false
+		k.settings.LockDuration, k.settings.Backoff = time.Hour, Backoff{First: time.Minute, Max: time.Minute}
+		k.end("w", k.fetch("w", 10)[0], Reject)
+		k.end("w", k.fetch("w", 10)[0], Release)
+		k.redrive(0)
+		require.Equal(t, []uint64{0}, k.fetch("w", 10))
+		if delayEndsFirst {
+			k.wait(2 * time.Minute)
+			require.Empty(t, k.fetch("w", 10), "the redriven job is running")
+			k.end("w", 0, Accept)
+		} else {
+			k.end("w", 0, Accept)
+			require.Empty(t, k.fetch("w", 10), "the delay has not ended")
+			k.wait(2 * time.Minute)
+		}
+		require.Equal(t, []uint64{1}, k.fetch("w", 10))
+	}
+}
+
 func TestALockedJobWithoutARecordStopsANewLeader(t *testing.T) {
 	k := newKeyed(t, "a", "a")
 	require.Equal(t, []uint64{0}, k.fetch("w", 10))
