@@ -289,7 +289,7 @@ function pager(view, reader) {
 }
 
 function openClickedRow(event) {
-  if (event.target.closest("a") || !getSelection().isCollapsed) return;
+  if (event.target.closest("a, button") || !getSelection().isCollapsed) return;
   const opener = event.target.closest("tbody tr")?.querySelector("a");
   opener?.focus();
   opener?.click();
