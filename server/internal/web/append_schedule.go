@@ -22,9 +22,11 @@ const scheduledMemory = 512
 
 // newSchedule says when the records of an append are due.
 type newSchedule struct {
+	_ struct{} `nullable:"true"` // for the OpenAPI document
+
 	At    *instant `json:"at,omitempty" doc:"A time with a zone, such as 2030-01-05T10:00:00Z, or milliseconds since 1970. A past time is due at once."`
-	Delay *string  `json:"delay,omitempty" doc:"Instead of at: a duration such as 10m, which counts from the cluster's time."`
-	ID    *string  `json:"id,omitempty" doc:"The id of the append's only record, with 1 to 255 bytes. It replaces a pending record with this id. By default, each record gets a random id."`
+	Delay *string  `json:"delay,omitempty" nullable:"true" doc:"Instead of at: a duration such as 10m, which counts from the cluster's time."`
+	ID    *string  `json:"id,omitempty" nullable:"true" doc:"The id of the append's only record, with 1 to 255 bytes. It replaces a pending record with this id. By default, each record gets a random id."`
 }
 
 // instant is the text of a time, which JSON has as a string or as a number.
