@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"math"
 	"slices"
 	"strings"
 
@@ -74,8 +73,16 @@ func (s *Service) open(c *broker.Caller, in api.ScheduleName) (opened api.Opened
 	if _, err := s.targetOf(t.number); err != nil {
 		return opened, err
 	}
-	// A delay counts from the upper bound, so that it is never too short.
-	if _, opened.NowMillis = s.options.Clocks(s.broker.Limits.Stopping); opened.NowMillis == math.MaxInt64 {
+	// A new leader learns the clocks of the other nodes only with their next reports.
+	err = c.AwaitLeader(func() error {
+		// A delay counts from the upper bound, so that it is never too short.
+		_, opened.NowMillis = s.options.Clocks(s.broker.Limits.Stopping)
+		if opened.NowMillis == 0 {
+			return errcode.NotLeader
+		}
+		return nil
+	})
+	if err != nil {
 		return api.OpenedSchedule{}, errNoTime
 	}
 	return opened, nil

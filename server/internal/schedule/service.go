@@ -33,7 +33,7 @@ const (
 
 // Options configure a [Service].
 type Options struct {
-	// Clocks returns the range of times that a majority of the nodes show, in Unix milliseconds, or 0 and math.MaxInt64.
+	// Clocks returns the range of times that a majority of the nodes show, in Unix milliseconds, or else zeros.
 	Clocks func(context.Context) (low, high int64)
 	// Create creates a schedule topic with the permissions of a caller.
 	Create func(c *broker.Caller, name string) error

@@ -263,6 +263,9 @@ func (o *order) join(k OffsetKey) (mustQueue bool) {
 // a fetch takes retries.
 func (o *order) queueDueRetries() {
 	q := o.queue
+	if len(o.delayedBehind) == 0 || !q.hasRetryDue() {
+		return
+	}
 	now := q.group.machine.uptime()
 	o.delayedBehind = slices.DeleteFunc(o.delayedBehind, func(offset uint64) bool {
 		if _, isHead := o.lines.Behind(offset); isHead || q.parked.stateAt(offset) != delayed {

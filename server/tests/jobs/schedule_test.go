@@ -47,7 +47,8 @@ func start(t *testing.T, nodes int, tune ...func(*broker.Options)) *fixture {
 	})
 	f.API, f.kafka = servertest.NewAPI(t, f.Nodes[0].Address), servertest.KafkaClient(t, f.Nodes[0].Address)
 	f.Want(http.StatusCreated, "POST /v1/topics", `{"name":"jobs"}`)
-	f.Want(http.StatusOK, "PUT /v1/topics/jobs/schedule", "")
+	opened := servertest.Decoded[api.OpenedSchedule](t, f.Want(http.StatusOK, "PUT /v1/topics/jobs/schedule", ""))
+	require.GreaterOrEqual(t, opened.NowMillis, began.UnixMilli(), "the cluster has just elected its leader")
 	return f
 }
 
