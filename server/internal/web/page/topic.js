@@ -61,7 +61,7 @@ export function topicView(view, name, tabName) {
     showSummary(topic);
     patch(actions,
       topic.permissions.write && !topic.importing && button("Produce a record", () => openProduce(view, topic, tab.reload), "primary"),
-      topic.permissions.add_partitions && !topic.importing && button("Add partitions", () => openGrow(view, topic)),
+      topic.permissions.add_partitions && !topic.importing && schedule?.name !== name && button("Add partitions", () => openGrow(view, topic)),
       topic.permissions.delete && button("Delete", () => openDelete(name)));
     tab.show?.(topic);
   };
