@@ -219,7 +219,8 @@ func (w *world) drawWorkloads() workloads {
 		oldVersions:  w.random("plan of the old versions").IntN(4) == 0, // rarely, because appends then often wait
 		direct:       r.IntN(3) > 0,
 	}
-	if jobs := w.random("plan of the jobs"); !drawn.upgrades { // both features need a recent format level
+	if !drawn.upgrades { // both features need a recent format level
+		jobs := w.random("plan of the jobs")
 		drawn.schedules = jobs.IntN(4) == 0
 		if drawn.groups == shareGroups && jobs.IntN(3) > 0 {
 			drawn.groups = orderedShareGroups

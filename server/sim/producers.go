@@ -358,8 +358,8 @@ func (t *transactor) produce() {
 	if table, exists := t.catalog.Reader().Lookup(tableTopic); exists && t.rng.IntN(2) == 0 {
 		p = t.modelOf(table.Partitions[0])
 	}
-	if all, rng := schedulePartitions(t.world), t.random("schedules"); len(all) > 0 && rng.IntN(2) == 0 {
-		p = pick(rng, all...)
+	if all := schedulePartitions(t.world); len(all) > 0 && t.rng.IntN(2) == 0 {
+		p = pick(t.rng, all...)
 	}
 	sequence := t.sequences[p]
 	if sequence < 0 {
