@@ -64,6 +64,7 @@ func (g *generator) writeCluster() {
 	c.writeSchemas()
 	c.writeGroups()
 	c.writeQueues()
+	c.writeJobs()
 	c.writeProducers()
 	c.writeTiered()
 	c.writeDirect()

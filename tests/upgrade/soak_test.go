@@ -54,7 +54,7 @@ func TestSoak(t *testing.T) {
 	c.useObjectStore()
 	c.bootstrap()
 	survivor := c.nodes[0]
-	w := c.startWorkload()
+	w := c.startWorkload((*workload).addReminders)
 	w.appendBallast()
 	w.awaitProgress()
 	usage := &usageHistory{start: time.Now()}

@@ -10,7 +10,7 @@ import (
 	"github.com/zue-log/zue/tests/harness"
 )
 
-// Below level 4, a new leader must store neither a hidden topic nor a setting, which an old node could not read.
+// Below level 4, a new leader must store neither a hidden topic nor a new setting, which an old node could not read.
 func TestUndoAndStoredSettingsAfterUpgrade(t *testing.T) {
 	old, current := readReleases(t)[1].build(t, "old"), currentVersion("new")
 	c := newCluster(t, 3, old)
@@ -34,6 +34,8 @@ func TestUndoAndStoredSettingsAfterUpgrade(t *testing.T) {
 	must("", "topic", "create", "orders")
 	needsLevel("topic", "alter", "orders", "deletion.protection=true")
 	needsLevel("config", "set", "segment-age=1d")
+	needsLevel("topic", "create", "orders.zue-schedule", "schedule.enable=true")
+	needsLevel("group", "alter", "workers", "share.order.by.key=true")
 	must("", "topic", "delete", "orders", "--yes")
 	needsLevel("topic", "undelete", "orders")
 

@@ -39,6 +39,8 @@ type workload struct {
 	ledgers  map[string]*ledger // by topic
 	groups   map[string]string  // the topic that each group reads
 	tenants  *tenants
+	// awaitFired, if not nil, waits until no scheduled record is pending.
+	awaitFired func()
 }
 
 // task is one kind of work, which a goroutine does step by step.
@@ -68,8 +70,9 @@ const (
 // errIdle is returned by a step that has not failed, but has made no progress either.
 var errIdle = errors.New("nothing to do")
 
-// startWorkload creates the users and topics of the workload, and runs it until the test ends.
-func (c *cluster) startWorkload() *workload {
+// startWorkload creates the users and topics of the workload, and runs it until the test ends. more adds the
+// work that older releases cannot do.
+func (c *cluster) startWorkload(more ...func(*workload)) *workload {
 	w := &workload{
 		cluster: c, admin: c.dial(adminUser),
 		topics: map[string]*client.Topic{}, ledgers: map[string]*ledger{}, groups: map[string]string{},
@@ -88,6 +91,9 @@ func (c *cluster) startWorkload() *workload {
 	w.addPipelines()
 	w.addQueues()
 	w.addTenants()
+	for _, add := range more {
+		add(w)
+	}
 	for _, task := range w.tasks {
 		w.goroutines.Go(func() { w.run(c.t.Context(), task) })
 	}
@@ -243,6 +249,9 @@ func (w *workload) whilePaused(do func()) {
 	w.awaitHealthy()
 	w.running.Lock()
 	defer w.running.Unlock()
+	if w.awaitFired != nil {
+		w.awaitFired()
+	}
 	for group, topic := range w.groups {
 		ends, err := w.topics[topic].EndOffsets(w.t.Context())
 		require.NoError(w.t, err)

@@ -33,6 +33,7 @@ var auditedOperations = []auditedChange{
 	{api.UndeleteTopic.Name, `{"topic":"new"}`, "topic undeleted succeeded"},
 	{api.RemoveTopic.Name, `{"topic":"new"}`, "topic deleted succeeded"},
 	{api.PurgeTopic.Name, `{"topic":"new"}`, "topic purged succeeded"},
+	{api.OpenSchedule.Name, `{"topic":"theirs"}`, "topic created succeeded"},
 	{api.ChangeConfig.Name, `{"settings":{"max-downtime":"2d"}}`, "cluster settings changed succeeded"},
 	{api.TrimPartition.Name, `{"topic":"theirs","partition":0,"before":1}`, "partition trimmed succeeded"},
 	{api.TrimPartition.Name, `{"topic":"theirs","partition":0,"before":9}`, "partition trimmed failed"},
@@ -108,6 +109,9 @@ func TestEachChangingOperationIsAudited(t *testing.T) {
 	for _, op := range c.Led.Instance().Broker.Operations() {
 		if op.Name == api.Promote.Name {
 			continue // only the new cluster can record it: see TestStandbyChecksPermissions
+		}
+		if op.Name == api.CancelScheduled.Name {
+			continue // it appends tombstones, as any producer can, and the audit log has no appends
 		}
 		require.Equal(t, op.Changes(), hasChange(auditedOperations, op.Name), "add %s to auditedOperations", op.Name)
 	}

@@ -137,6 +137,8 @@ var matrixNouns = map[string]string{
 	"$topic": "the topic", "$new": "the new topic", "$any": "any topic", "$default": "the topic `default`",
 	"$deleted": "the former name", "$dead": "the dead-letter topic", "$results": "the topics of the appends",
 
+	"$schedule": "the topic's schedule topic",
+
 	"$group": "the group", "$queue": "the group", "$consumers": "the group", "$classic": "the group",
 	"$workers": "the group", "$source": "the other group",
 
@@ -151,6 +153,9 @@ func (f *matrixFixture) create(variable string) {
 	case "topic", "dead", "results": // a topic with one record
 		f.call("topic.create", `{"name":"`+it+`"}`)
 		f.must((*matrixClient).sendToRoute, "POST /v1/topics/"+it+"/records", `{"records":[{"value":"v"}]}`)
+	case "schedule":
+		f.values[variable] = f.expand("$topic") + api.ScheduleSuffix
+		f.call("schedule.open", `{"topic":"$topic"}`)
 	case "deleted":
 		f.call("topic.create", `{"name":"$deleted"}`)
 		f.call("topic.delete", `{"topic":"$deleted"}`)

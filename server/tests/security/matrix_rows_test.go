@@ -172,6 +172,7 @@ var operationRows = []matrixRow{
 	row("node.status", anyUser, `{}`),
 	wholeStatus("node.status", `{}`),
 
+	row("queue.blocked", "describe group:$queue", `{"group":"$queue"}`),
 	row("queue.failed", "describe group:$queue, describe $topic", `{"group":"$queue","topic":"$topic"}`),
 	row("queue.forget", "read group:$queue, read $topic", `{"group":"$queue","topic":"$topic"}`),
 	row("queue.redrive", needsWorker, `{"group":"$queue","topic":"$topic"}`),
@@ -238,6 +239,11 @@ var operationRows = []matrixRow{
 	row("topic.trim", "delete $topic", `{"topic":"$topic","partition":0,"before":1}`),
 	row("topic.undelete", "read $deleted, delete $deleted, create $new", `{"topic":"$deleted","as":"$new"}`).
 		or("read $deleted, delete $deleted, create $cluster"),
+
+	row("schedule.open", "write $schedule, write $topic", `{"topic":"$topic"}`).reveals("$schedule"),
+	row("schedule.list", "describe $schedule", `{}`).lists("$schedule").reveals("$topic"),
+	row("schedule.records", "read $schedule, read $topic", `{"topic":"$topic"}`).reveals("$schedule"),
+	row("schedule.cancel", "write $schedule, write $topic", `{"topic":"$topic","ids":["a"]}`).reveals("$schedule"),
 
 	row("quota.own", anyUser, `{}`),
 	row("group.list-configured", "describe-configs group:$queue", `{}`).lists("$queue"),

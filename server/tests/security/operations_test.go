@@ -35,13 +35,13 @@ var exampleMembers = map[string]any{
 	"node": 2, "nodes": []int{2}, "address": "127.0.0.1:1", "level": 1, "offset": 0, "mode": api.ModeTakeover,
 	"role": "r", "principal": "User:nobody", "acls": []api.ACL{servertest.ReadAllGroups},
 	"settings": map[string]string{"max-downtime": "2d"},
-	"subject":  "theirs-value", "schema": `"int"`,
+	"subject":  "theirs-value", "schema": `"int"`, "ids": []string{"a"},
 }
 
 // forAllUsers has the operations that need no permission. The lists among them leave out what the user may not see.
 var forAllUsers = []string{
 	"acl.check", "group.list", "node.status", "role.list", "topic.list", "topic.lookup", "transaction.list", "user.list",
-	"schema.settings", "subject.list", "topic.deleted", "quota.own", "group.list-configured",
+	"schema.settings", "subject.list", "topic.deleted", "quota.own", "group.list-configured", "schedule.list",
 }
 
 // exampleOf returns a valid argument of an operation, and the same as an HTTP request.
