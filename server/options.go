@@ -373,7 +373,7 @@ func (o *Options) plan() limit.Plan {
 		Sessions:     o.MaxMemory / 32,
 		Transactions: o.MaxMemory / 16,
 		Schemas:      o.MaxMemory / 4,
-		Scheduled:    o.MaxMemory / 8,
+		Scheduled:    o.MaxMemory / 6,
 		Connections:  o.MaxConnections,
 		Partitions:   o.MaxPartitions,
 		Uploads:      min(max(fileLimitMinus(0)/filesPerUpload, 1), maxUploads),

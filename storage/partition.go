@@ -153,6 +153,9 @@ type partitionRead struct {
 // readPartition implements ReadPartition. It returns the segment that it has read last, which the caller must release.
 func (l *Log) readPartition(r *partitionRead) (s *segment, out []PartitionBatch, err error) {
 	maxBatches := min(1+max(r.limit.Bytes, 0)/batch.HeaderSize, maxReadBatches) // no batch is shorter than its header
+	if offsets := r.endOffset - r.offset; 0 < offsets && offsets < uint64(maxBatches) {
+		maxBatches = int(offsets) // each batch has an offset of its own
+	}
 	s, rows, err := l.rowsFrom(*l.segments.Load(), r.partition, r.offset, maxBatches)
 	if err != nil || s == nil {
 		return s, r.dst, err

@@ -25,7 +25,7 @@ type book struct {
 // Records that a later one has overridden in any case do not count.
 type openRecords struct{ first, last uint64 }
 
-func (b *book) pending() int { return len(b.waiting.heap) + len(b.held.heap) }
+func (b *book) pending() int { return b.waiting.heap.len + b.held.heap.len }
 
 func (b *book) memory() int64 { return int64(b.pending()+2*len(b.undecided)) * recordMemory }
 
@@ -125,7 +125,7 @@ func (b *book) release(key id) {
 func (b *book) releaseRefused() {
 	held := b.held.heap
 	b.held = index{}
-	for _, e := range held {
+	for e := range held.all() {
 		if _, open := b.undecided[e.id]; open {
 			b.held.put(e)
 		} else {
@@ -136,15 +136,15 @@ func (b *book) releaseRefused() {
 
 // firstAt returns the time of the earliest entry, or math.MaxInt64 if there is none.
 func (x *index) firstAt() int64 {
-	if len(x.heap) == 0 {
+	if x.heap.len == 0 {
 		return math.MaxInt64
 	}
-	return x.heap[0].at
+	return x.heap.at(0).at
 }
 
 // countBefore counts the entries at or below index i of the heap whose time is before at.
 func (x *index) countBefore(at int64, i int) int {
-	if i >= len(x.heap) || x.heap[i].at >= at {
+	if i >= x.heap.len || x.heap.at(i).at >= at || x.unordered {
 		return 0
 	}
 	return 1 + x.countBefore(at, 2*i+1) + x.countBefore(at, 2*i+2)

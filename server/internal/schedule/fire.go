@@ -22,7 +22,7 @@ import (
 
 const (
 	// One log entry fires up to maxRoundSize records. It takes no further one once they have maxRoundBytes.
-	maxRoundSize, maxRoundBytes = 10_000, 2 << 20
+	maxRoundSize, maxRoundBytes = 4000, 2 << 20
 	// maxRecordBytes limits a scheduled record, so that it fits into a log entry together with the others of its round.
 	maxRecordBytes = 5 << 20
 	// maxAttempts is how often one turn tries to append, while other appends get ahead of it.
@@ -65,12 +65,16 @@ func (t *topic) fire(reader *broker.Caller) error {
 	defer writer.ReleaseStorage()
 
 	var r *round
+	var building time.Duration
+	defer t.change(func() { t.restUntil = b.Scheduler.Now().Add(building * 2 / 3) })
 	for range maxAttempts {
 		if r == nil {
 			writer.ReleaseStorage()
+			began := b.Scheduler.Now()
 			if r, err = t.prepare(reader, &writer, to, now); r == nil {
 				return err
 			}
+			building = b.Scheduler.Now().Sub(began)
 		}
 		if err = t.commit(r); !errors.Is(err, storage.ErrNotAtEnd) {
 			return b.Error(err)
@@ -156,10 +160,10 @@ func (t *topic) prepare(reader, writer *broker.Caller, to target, now int64) (*r
 	entries := t.book.waiting.dueBy(now, t.roundSize)
 	defer reader.Meter.Keep(reader.Meter.Taken())
 	records, bytes := make([]batch.Record, len(entries)), 0
+	var copies arena
 	upTo, err := t.readRecords(reader, entries, func(i int, r *batch.Record) bool {
-		size := batch.Size([]batch.Record{*r}, 0)
-		records[i] = clone(r, size)
-		bytes += size
+		records[i] = copies.clone(r)
+		bytes += batch.Size(records[i:i+1], 0)
 		return bytes < maxRoundBytes
 	})
 	if err = cmp.Or(err, reader.Meter.Take(limit.GrowthFactor*bytes)); err != nil {
@@ -316,20 +320,26 @@ func (t *topic) readRecords(
 	})
 }
 
-// clone returns a copy of a record of up to size bytes that shares no memory with it.
-func clone(r *batch.Record, size int) batch.Record {
-	c := batch.Record{Headers: slices.Clone(r.Headers)}
-	memory := make([]byte, 0, size)
-	copyOf := func(data []byte) []byte {
-		if data == nil {
-			return nil
-		}
-		memory = append(memory, data...)
-		return memory[len(memory)-len(data):]
-	}
-	c.Key, c.Value = copyOf(r.Key), copyOf(r.Value)
+// arena holds copies of records. It allocates for many at a time, so no copy may be modified.
+type arena struct{ bytes []byte }
+
+const arenaBytes = 32 << 10
+
+// clone copies a record from a batch reader, which allocates the list of headers anew for each record.
+func (a *arena) clone(r *batch.Record) batch.Record {
 	for i, h := range r.Headers {
-		c.Headers[i] = batch.RecordHeader{Key: copyOf(h.Key), Value: copyOf(h.Value)}
+		r.Headers[i] = batch.RecordHeader{Key: a.copy(h.Key), Value: a.copy(h.Value)}
 	}
-	return c
+	return batch.Record{Key: a.copy(r.Key), Value: a.copy(r.Value), Headers: r.Headers}
+}
+
+func (a *arena) copy(data []byte) []byte {
+	if data == nil {
+		return nil
+	}
+	if len(data) >= cap(a.bytes)-len(a.bytes) {
+		a.bytes = make([]byte, 0, max(len(data), min(2*cap(a.bytes), arenaBytes)))
+	}
+	a.bytes = append(a.bytes, data...)
+	return a.bytes[len(a.bytes)-len(data):]
 }

@@ -2,10 +2,9 @@ package schedule
 
 import (
 	"cmp"
+	"container/heap"
 	"hash/maphash"
-	"slices"
-
-	"github.com/zue-log/zue/server/internal/top"
+	"iter"
 )
 
 // id is a hash of a scheduled record's id. Its 96 bits make a collision less likely than an undetected error of the memory.
@@ -40,13 +39,58 @@ func compareEntries(a, b entry) int {
 	return cmp.Or(cmp.Compare(a.at, b.at), cmp.Compare(a.offset, b.offset))
 }
 
+// pageSize is the number of entries in a full page.
+const pageSize = 1 << 12
+
+// entries is a list in pages. A single slice would need over twice its memory whenever it grows.
+type entries struct {
+	pages [][]entry
+	len   int
+}
+
+func (l *entries) at(i int) *entry { return &l.pages[uint(i)/pageSize][uint(i)%pageSize] }
+
+// grow appends an entry, which the caller must set.
+func (l *entries) grow() {
+	page := l.len / pageSize
+	if page == len(l.pages) {
+		l.pages = append(l.pages, make([]entry, 0, min(l.len, pageSize)))
+	}
+	l.pages[page] = append(l.pages[page], entry{})
+	l.len++
+}
+
+func (l *entries) pop() entry {
+	l.len--
+	last, page := *l.at(l.len), l.len/pageSize
+	l.pages[page] = l.pages[page][:l.len%pageSize]
+	// An empty page stays until the one before it is half empty, so that a list of a steady length allocates nothing.
+	if l.len%pageSize == pageSize/2 || l.len == 0 {
+		keep := min(page+1, l.len)
+		clear(l.pages[keep:])
+		l.pages = l.pages[:keep]
+	}
+	return last
+}
+
+func (l *entries) all() iter.Seq[entry] {
+	return func(yield func(entry) bool) {
+		for i := 0; i < l.len && yield(*l.at(i)); {
+			i++
+		}
+	}
+}
+
 // index is a priority queue of pending records, in which they can also be found by id. It is written out because a Go
 // map beside a heap would take twice the memory. The zero value is empty.
 type index struct {
-	heap []entry // a binary heap, with the earliest entry first
+	heap entries // a binary heap, with the earliest entry first
 	// slots is a hash table with linear probing. A slot holds an index of heap plus 1, or 0 if it is free. The length is a
 	// power of two, and at least twice that of heap.
 	slots []uint32
+	// unordered suspends the order of the heap until restoreOrder. That halves the time for loading a topic in which most
+	// records have fired.
+	unordered bool
 }
 
 const minSlots = 8
@@ -55,7 +99,7 @@ const minSlots = 8
 func (x *index) probe(key id) uint32 {
 	mask := uint32(len(x.slots) - 1)
 	slot := key[0] & mask
-	for x.slots[slot] != 0 && x.heap[x.slots[slot]-1].id != key {
+	for x.slots[slot] != 0 && x.heap.at(int(x.slots[slot]-1)).id != key {
 		slot = (slot + 1) & mask
 	}
 	return slot
@@ -63,24 +107,24 @@ func (x *index) probe(key id) uint32 {
 
 // find returns the entry with an id.
 func (x *index) find(key id) (e entry, found bool) {
-	if len(x.heap) == 0 {
+	if x.heap.len == 0 {
 		return e, false
 	}
 	if n := x.slots[x.probe(key)]; n != 0 {
-		return x.heap[n-1], true
+		return *x.heap.at(int(n - 1)), true
 	}
 	return e, false
 }
 
 // put adds an entry, which replaces any other with its id.
 func (x *index) put(e entry) {
-	if 2*(len(x.heap)+1) > len(x.slots) {
+	if 2*(x.heap.len+1) > len(x.slots) {
 		x.resize(max(2*len(x.slots), minSlots))
 	}
 	e.slot = x.probe(e.id)
 	if x.slots[e.slot] == 0 {
-		x.heap = append(x.heap, e)
-		x.slots[e.slot] = uint32(len(x.heap))
+		x.heap.grow()
+		x.slots[e.slot] = uint32(x.heap.len)
 	}
 	x.sift(int(x.slots[e.slot]-1), e)
 }
@@ -92,13 +136,11 @@ func (x *index) remove(key id) (e entry, found bool) {
 	}
 	at := int(x.slots[e.slot] - 1)
 	x.free(e.slot)
-	last := x.heap[len(x.heap)-1]
-	x.heap = x.heap[:len(x.heap)-1]
-	if at < len(x.heap) {
+	last := x.heap.pop()
+	if at < x.heap.len {
 		x.sift(at, last)
 	}
-	if len(x.slots) > max(8*len(x.heap), minSlots) {
-		x.heap = slices.Clone(x.heap)
+	if len(x.slots) > max(8*x.heap.len, minSlots) {
 		x.resize(len(x.slots) / 2)
 	}
 	return e, true
@@ -108,7 +150,7 @@ func (x *index) remove(key id) (e entry, found bool) {
 func (x *index) free(gap uint32) {
 	mask := uint32(len(x.slots) - 1)
 	for slot := (gap + 1) & mask; x.slots[slot] != 0; slot = (slot + 1) & mask {
-		e := &x.heap[x.slots[slot]-1]
+		e := x.heap.at(int(x.slots[slot] - 1))
 		if probedPastGap := (slot-e.id[0])&mask >= (slot-gap)&mask; probedPastGap {
 			x.slots[gap], e.slot = x.slots[slot], gap
 			gap = slot
@@ -119,8 +161,8 @@ func (x *index) free(gap uint32) {
 
 func (x *index) resize(slots int) {
 	x.slots = make([]uint32, slots)
-	for i := range x.heap {
-		e := &x.heap[i]
+	for i := range x.heap.len {
+		e := x.heap.at(i)
 		e.slot = x.probe(e.id)
 		x.slots[e.slot] = uint32(i + 1)
 	}
@@ -128,37 +170,79 @@ func (x *index) resize(slots int) {
 
 // sift stores e in the heap, whose index i is vacant, and restores the order.
 func (x *index) sift(i int, e entry) {
-	for parent := (i - 1) / 2; i > 0 && e.before(x.heap[parent].position); parent = (i - 1) / 2 {
-		x.store(i, x.heap[parent])
+	if x.unordered {
+		x.store(i, e)
+		return
+	}
+	for parent := (i - 1) / 2; i > 0 && e.before(x.heap.at(parent).position); parent = (i - 1) / 2 {
+		x.store(i, *x.heap.at(parent))
 		i = parent
 	}
-	for child := 2*i + 1; child < len(x.heap); child = 2*i + 1 {
-		if child+1 < len(x.heap) && x.heap[child+1].before(x.heap[child].position) {
+	x.siftDown(i, e)
+}
+
+func (x *index) restoreOrder() {
+	for i := x.heap.len/2 - 1; i >= 0 && x.unordered; i-- {
+		x.siftDown(i, *x.heap.at(i))
+	}
+	x.unordered = false
+}
+
+func (x *index) siftDown(i int, e entry) {
+	for child := 2*i + 1; child < x.heap.len; child = 2*i + 1 {
+		if child+1 < x.heap.len && x.heap.at(child+1).before(x.heap.at(child).position) {
 			child++
 		}
-		if !x.heap[child].before(e.position) {
+		if !x.heap.at(child).before(e.position) {
 			break
 		}
-		x.store(i, x.heap[child])
+		x.store(i, *x.heap.at(child))
 		i = child
 	}
 	x.store(i, e)
 }
 
 func (x *index) store(i int, e entry) {
-	x.heap[i] = e
+	*x.heap.at(i) = e
 	x.slots[e.slot] = uint32(i + 1)
 }
 
 // dueBy returns, in order, the first n entries that are due by a time.
-func (x *index) dueBy(now int64, n int) []entry {
-	first := top.New(n, compareEntries)
-	// An entry comes before all that are below it in the heap, so the search ends at each one that is too late.
-	for next := []int{0}; len(next) > 0; next = next[1:] {
-		if i := next[0]; i < len(x.heap) && x.heap[i].at <= now && first.Wants(x.heap[i]) {
-			first.Add(x.heap[i])
-			next = append(next, 2*i+1, 2*i+2)
+func (x *index) dueBy(now int64, n int) (due []entry) {
+	// The next entry is the earliest of those whose parent in the heap was taken.
+	var next candidates
+	consider := func(i int) {
+		if i < x.heap.len && x.heap.at(i).at <= now {
+			next = append(next, candidate{x.heap.at(i).position, i})
+			heap.Fix(&next, len(next)-1)
 		}
 	}
-	return first.Sorted()
+	for consider(0); len(next) > 0 && len(due) < n; {
+		i := next[0].index
+		due = append(due, *x.heap.at(i))
+		heap.Pop(&next)
+		consider(2*i + 1)
+		consider(2*i + 2)
+	}
+	return due
+}
+
+// candidate is the position of an entry, with its index in the heap.
+type candidate struct {
+	position
+	index int
+}
+
+// candidates implements [heap.Interface].
+type candidates []candidate
+
+func (c *candidates) Len() int           { return len(*c) }
+func (c *candidates) Less(a, b int) bool { return (*c)[a].before((*c)[b].position) }
+func (c *candidates) Swap(a, b int)      { (*c)[a], (*c)[b] = (*c)[b], (*c)[a] }
+func (c *candidates) Push(x any)         { *c = append(*c, x.(candidate)) }
+
+// Pop returns nothing, to spare an allocation.
+func (c *candidates) Pop() any {
+	*c = (*c)[:len(*c)-1]
+	return nil
 }

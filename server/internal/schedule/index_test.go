@@ -36,8 +36,26 @@ func TestIndexAgainstAMap(t *testing.T) {
 		require.Equal(t, len(due), x.countBefore(now+1, 0))
 		require.Zero(t, slices.CompareFunc(due[:min(n, len(due))], x.dueBy(now, n), compareEntries), "step %d", step)
 	}
-	require.Empty(t, x.heap)
+	require.Empty(t, x.heap.pages)
 	require.Len(t, x.slots, minSlots)
+}
+
+func TestIndexOfSeveralPages(t *testing.T) {
+	var x index
+	const n = 3*pageSize + 1
+	for _, unordered := range []bool{false, true} {
+		x.unordered = unordered
+		for i := range n {
+			x.put(entry{position: position{at: int64(i * 7 % n)}, id: id{uint32(i) * 2654435761}})
+		}
+		x.restoreOrder()
+		for at := range int64(n) {
+			first := x.dueBy(n, 1)[0]
+			require.Equal(t, at, first.at)
+			x.remove(first.id)
+			require.LessOrEqual(t, len(x.heap.pages), x.heap.len/pageSize+2)
+		}
+	}
 }
 
 // record returns a record of a schedule topic with the id "x". A time of 0 makes it a tombstone.

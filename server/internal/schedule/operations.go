@@ -210,7 +210,7 @@ func (t *topic) page(q *api.ScheduledQuery) []entry {
 	_, _ = fmt.Sscanf(q.After, "%d-%d", &after.at, &after.offset) // it is empty, or its pattern was checked
 	first := top.New(q.Limit+1, compareEntries)
 	for _, x := range []*index{&t.book.waiting, &t.book.held} {
-		for _, e := range x.heap {
+		for e := range x.heap.all() {
 			if after.before(e.position) {
 				first.Add(e)
 			}

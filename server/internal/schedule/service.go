@@ -133,6 +133,7 @@ func (s *Service) topic(number uint32) *topic {
 	defer s.mu.Unlock()
 	if s.topics[number] == nil {
 		s.topics[number] = &topic{service: s, number: number, gate: gate{closed: true}, roundSize: maxRoundSize}
+		s.topics[number].book.waiting.unordered = true
 	}
 	return s.topics[number]
 }

@@ -36,6 +36,10 @@ type topic struct {
 	gate      gate
 	readers   waiters // the requests that wait for the book to catch up
 
+	// restUntil delays the next turn in proportion to the work of the last round, so that a backlog of due records leaves
+	// processor time for other work.
+	restUntil time.Time
+
 	owner   string // whose quota the book counts against
 	charged int64
 
@@ -78,7 +82,7 @@ func (t *topic) hasWork(now int64) bool {
 	switch {
 	case len(t.readers)+len(t.gate.waiting) > 0:
 		return true
-	case clock.Before(t.failure.retryAt):
+	case clock.Before(t.failure.retryAt), clock.Before(t.restUntil):
 		return false
 	case err == nil && (view.End > t.book.next || view.LastStableOffset > t.book.stable):
 		return true
@@ -103,6 +107,9 @@ func (t *topic) takeTurn() {
 	}
 	if err == nil {
 		_, err = t.catchUp(&reader)
+	}
+	if err == nil && !loaded {
+		t.change(t.book.waiting.restoreOrder)
 	}
 	readers.wake(err)
 	t.openGate(err)

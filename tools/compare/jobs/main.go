@@ -58,10 +58,13 @@ func main() {
 	prepare()
 	for range *passes { // the systems take turns, so that a slow minute affects them alike
 		if has("1") || has("2") {
-			note(zueRate, zueQueue(false))
+			note(zueRate, zueQueue(false, fetchingWorker))
 		}
 		if has("2") {
-			note(orderedRate, zueQueue(true))
+			note(orderedRate, zueQueue(true, fetchingWorker))
+		}
+		if has("1") {
+			note(franzRate, zueQueue(false, franzWorker))
 		}
 		if has("1") && *peers {
 			note(postgresRate, postgresQueue())
@@ -102,6 +105,7 @@ func prepare() {
 // The names of the figures.
 const (
 	zueRate      = "Zue, jobs/s"
+	franzRate    = "Zue with franz-go's share consumer, jobs/s"
 	postgresRate = "PostgreSQL, jobs/s"
 	natsRate     = "NATS, jobs/s"
 	natsLazyRate = "NATS without durable acknowledgements, jobs/s"
@@ -162,9 +166,11 @@ func printTable() {
 			}
 		}
 	}
-	show(1, none, zueRate, postgresRate, natsRate, natsLazyRate)
+	show(1, none, zueRate, franzRate, postgresRate, natsRate, natsLazyRate)
 	if samples[natsRate] != nil {
-		line(1, "Zue / the better durable peer", median(zueRate)/max(median(postgresRate), median(natsRate)), atLeast(2))
+		better := max(median(postgresRate), median(natsRate))
+		line(1, "Zue / the better durable peer", median(zueRate)/better, atLeast(2))
+		line(1, "Zue with franz-go's share consumer / the better durable peer", median(franzRate)/better, none)
 		line(1, "Zue / NATS without durable acknowledgements", median(zueRate)/median(natsLazyRate), none)
 	}
 	if samples[orderedRate] != nil {

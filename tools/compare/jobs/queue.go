@@ -3,14 +3,19 @@
 package main
 
 import (
+	"bufio"
+	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"io"
 	"math/rand/v2"
+	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -71,7 +76,7 @@ func drain(n int, previous map[int]int, newWorker func() worker) float64 {
 }
 
 // zueQueue measures a share group. The jobs have the same random keys with and without order.
-func zueQueue(ordered bool) float64 {
+func zueQueue(ordered bool, newWorker func(*cluster) worker) float64 {
 	c := startZue(1)
 	defer c.close()
 	producer := c.connect()
@@ -97,23 +102,68 @@ func zueQueue(ordered bool) float64 {
 			batch = nil
 		}
 	}
-	return drain(*jobs, previous, func() worker {
-		client := c.connect(kgo.ShareGroup("workers"), kgo.ConsumeTopics("jobs"), kgo.ShareMaxRecords(1), kgo.ShareMaxRecordsStrict(),
-			kgo.ShareAckCallback(func(_ *kgo.Client, r kgo.ShareAckResults) { check(r.Error()) }))
-		return func(ctx context.Context, run func([]byte)) {
-			for ctx.Err() == nil {
-				fetches := client.PollFetches(ctx)
-				if ctx.Err() == nil {
-					check(fetches.Err())
+	return drain(*jobs, previous, func() worker { return newWorker(c) })
+}
+
+// fetchingWorker sends each acknowledgement with its request for the next job, as Java's share consumer does, and as the
+// worker for PostgreSQL does with its commit. The response confirms the acknowledgement.
+func fetchingWorker(c *cluster) worker {
+	topic := must(c.admin.ListTopics(forever, "jobs"))["jobs"].ID
+	conn := must(net.Dial("tcp", "127.0.0.1:"+c.ports[0]))
+	request := kmsg.NewPtrShareFetchRequest()
+	request.Version, request.GroupID, request.MemberID = 1, new("workers"), new(conn.LocalAddr().String())
+	request.MaxWaitMillis, request.MaxBytes, request.MaxRecords = 500, 1<<20, 1
+	request.Topics = []kmsg.ShareFetchRequestTopic{{TopicID: topic, Partitions: make([]kmsg.ShareFetchRequestTopicPartition, 1)}}
+	acks := &request.Topics[0].Partitions[0].AcknowledgementBatches
+	in, format, buffer := bufio.NewReader(conn), kmsg.NewRequestFormatter(), []byte(nil)
+	return func(ctx context.Context, run func([]byte)) {
+		defer conn.Close()
+		for ; ctx.Err() == nil || len(*acks) > 0; request.ShareSessionEpoch++ {
+			buffer = format.AppendRequest(buffer[:0], request, 0)
+			must(conn.Write(buffer))
+			const header = 9 // the length, the correlation id, and no tagged fields
+			length := 4 + int(binary.BigEndian.Uint32(must(in.Peek(4))))
+			buffer = slices.Grow(buffer[:0], length)[:length]
+			must(io.ReadFull(in, buffer))
+			response := kmsg.ShareFetchResponse{Version: request.Version}
+			check(cmp.Or(response.ReadFrom(buffer[header:]), kerr.ErrorForCode(response.ErrorCode)))
+			*acks = nil
+			for _, t := range response.Topics {
+				p := &t.Partitions[0]
+				check(cmp.Or(kerr.ErrorForCode(p.ErrorCode), kerr.ErrorForCode(p.AcknowledgeErrorCode)))
+				if len(p.AcquiredRecords) == 0 {
+					continue
 				}
-				for r := range fetches.RecordsAll() {
-					run(r.Value)
-					r.Ack(kgo.AckAccept)
-					check(client.FlushAcks(forever))
+				offset := p.AcquiredRecords[0].FirstOffset
+				fetched, _ := kgo.ProcessFetchPartition(kgo.ProcessFetchPartitionOpts{Offset: offset},
+					&kmsg.FetchResponseTopicPartition{RecordBatches: p.Records}, nil, nil)
+				check(fetched.Err)
+				run(fetched.Records[0].Value)
+				*acks = []kmsg.ShareFetchRequestTopicPartitionAcknowledgementBatch{
+					{FirstOffset: offset, LastOffset: offset, AcknowledgeTypes: []int8{int8(kgo.AckAccept)}},
 				}
 			}
 		}
-	})
+	}
+}
+
+// franzWorker is franz-go's share consumer, which confirms an acknowledgement only with a request of its own.
+func franzWorker(c *cluster) worker {
+	client := c.connect(kgo.ShareGroup("workers"), kgo.ConsumeTopics("jobs"), kgo.ShareMaxRecords(1), kgo.ShareMaxRecordsStrict(),
+		kgo.ShareAckCallback(func(_ *kgo.Client, r kgo.ShareAckResults) { check(r.Error()) }))
+	return func(ctx context.Context, run func([]byte)) {
+		for ctx.Err() == nil {
+			fetches := client.PollFetches(ctx)
+			if ctx.Err() == nil {
+				check(fetches.Err())
+			}
+			for r := range fetches.RecordsAll() {
+				run(r.Value)
+				r.Ack(kgo.AckAccept)
+				check(client.FlushAcks(forever))
+			}
+		}
+	}
 }
 
 // natsQueue measures a pull consumer of JetStream. Only a stream with work-queue retention has durable
