@@ -85,8 +85,9 @@ func (l *entries) all() iter.Seq[entry] {
 // map beside a heap would take twice the memory. The zero value is empty.
 type index struct {
 	heap entries // a binary heap, with the earliest entry first
-	// slots is a hash table with linear probing. A slot holds an index of heap plus 1, or 0 if it is free. The length is a
-	// power of two, and at least twice that of heap.
+	// slots is a hash table with linear probing. Its length is a power of two, and at most three quarters are used. A free
+	// slot is 0. Another has an index of heap plus 1, and in the bits that this does not need, a part of the entry's id, so that
+	// a probe rarely has to look at another entry than its own.
 	slots []uint32
 	// unordered suspends the order of the heap until restoreOrder. That halves the time for loading a topic in which most
 	// records have fired.
@@ -95,14 +96,19 @@ type index struct {
 
 const minSlots = 8
 
+func (x *index) mask() uint32 { return uint32(len(x.slots) - 1) }
+
+// inSlot returns the index in the heap of the entry that has a slot, or -1.
+func (x *index) inSlot(slot uint32) int { return int(x.slots[slot]&x.mask()) - 1 }
+
 // probe returns the slot that has an id, or else the free slot that it would get.
 func (x *index) probe(key id) uint32 {
-	mask := uint32(len(x.slots) - 1)
-	slot := key[0] & mask
-	for x.slots[slot] != 0 && x.heap.at(int(x.slots[slot]-1)).id != key {
-		slot = (slot + 1) & mask
+	mask := x.mask()
+	for slot := key[0] & mask; ; slot = (slot + 1) & mask {
+		if x.slots[slot] == 0 || (x.slots[slot]^key[1])&^mask == 0 && x.heap.at(x.inSlot(slot)).id == key {
+			return slot
+		}
 	}
-	return slot
 }
 
 // find returns the entry with an id.
@@ -110,23 +116,24 @@ func (x *index) find(key id) (e entry, found bool) {
 	if x.heap.len == 0 {
 		return e, false
 	}
-	if n := x.slots[x.probe(key)]; n != 0 {
-		return *x.heap.at(int(n - 1)), true
+	if i := x.inSlot(x.probe(key)); i >= 0 {
+		return *x.heap.at(i), true
 	}
 	return e, false
 }
 
 // put adds an entry, which replaces any other with its id.
 func (x *index) put(e entry) {
-	if 2*(x.heap.len+1) > len(x.slots) {
+	if 4*(x.heap.len+1) > 3*len(x.slots) {
 		x.resize(max(2*len(x.slots), minSlots))
 	}
 	e.slot = x.probe(e.id)
-	if x.slots[e.slot] == 0 {
+	i := x.inSlot(e.slot)
+	if i < 0 {
+		i = x.heap.len
 		x.heap.grow()
-		x.slots[e.slot] = uint32(x.heap.len)
 	}
-	x.sift(int(x.slots[e.slot]-1), e)
+	x.sift(i, e)
 }
 
 // remove removes the entry with an id, and returns it.
@@ -134,7 +141,7 @@ func (x *index) remove(key id) (e entry, found bool) {
 	if e, found = x.find(key); !found {
 		return e, false
 	}
-	at := int(x.slots[e.slot] - 1)
+	at := x.inSlot(e.slot)
 	x.free(e.slot)
 	last := x.heap.pop()
 	if at < x.heap.len {
@@ -148,9 +155,9 @@ func (x *index) remove(key id) (e entry, found bool) {
 
 // free empties a slot, and moves the entries after it back as far as a probe needs that.
 func (x *index) free(gap uint32) {
-	mask := uint32(len(x.slots) - 1)
+	mask := x.mask()
 	for slot := (gap + 1) & mask; x.slots[slot] != 0; slot = (slot + 1) & mask {
-		e := x.heap.at(int(x.slots[slot] - 1))
+		e := x.heap.at(x.inSlot(slot))
 		if probedPastGap := (slot-e.id[0])&mask >= (slot-gap)&mask; probedPastGap {
 			x.slots[gap], e.slot = x.slots[slot], gap
 			gap = slot
@@ -162,9 +169,9 @@ func (x *index) free(gap uint32) {
 func (x *index) resize(slots int) {
 	x.slots = make([]uint32, slots)
 	for i := range x.heap.len {
-		e := x.heap.at(i)
+		e := *x.heap.at(i)
 		e.slot = x.probe(e.id)
-		x.slots[e.slot] = uint32(i + 1)
+		x.store(i, e)
 	}
 }
 
@@ -204,7 +211,7 @@ func (x *index) siftDown(i int, e entry) {
 
 func (x *index) store(i int, e entry) {
 	*x.heap.at(i) = e
-	x.slots[e.slot] = uint32(i + 1)
+	x.slots[e.slot] = e.id[1]&^x.mask() | uint32(i+1)
 }
 
 // dueBy returns, in order, the first n entries that are due by a time.

@@ -18,7 +18,7 @@ func TestIndexAgainstAMap(t *testing.T) {
 	model := map[id]entry{}
 	for step := range uint64(60_000) {
 		// Few values of the first word make long probes that wrap around, and the index grows and shrinks in turn.
-		key := id{-uint32(rng.IntN(40)), uint32(rng.IntN(10))}
+		key := id{-uint32(rng.IntN(40)), uint32(rng.IntN(10)) << 29}
 		if growing := step/5000%2 == 0; growing && rng.IntN(4) > 0 {
 			model[key] = entry{position: position{rng.Int64N(100), step}, id: key}
 			x.put(model[key])
