@@ -105,8 +105,8 @@ func zueQueue(ordered bool, newWorker func(*cluster) worker) float64 {
 	return drain(*jobs, previous, func() worker { return newWorker(c) })
 }
 
-// fetchingWorker sends each acknowledgement with its request for the next job, as Java's share consumer does, and as the
-// worker for PostgreSQL does with its commit. The response confirms the acknowledgement.
+// fetchingWorker sends each acknowledgement with its request for the next job, as the worker for PostgreSQL does
+// with its commit. The response confirms the acknowledgement.
 func fetchingWorker(c *cluster) worker {
 	topic := must(c.admin.ListTopics(forever, "jobs"))["jobs"].ID
 	conn := must(net.Dial("tcp", "127.0.0.1:"+c.ports[0]))
