@@ -184,7 +184,12 @@ func TestCopyAndImportSchedules(t *testing.T) {
 
 	require.Contains(t, copied.run("", "topic copy jobs.zue-schedule"+from).stderr, "create it first")
 	copied.must("", "topic copy jobs"+from)
-	require.Contains(t, copied.must("", "topic copy jobs.zue-schedule"+from).stderr, "both clusters")
+	require.Contains(t, copied.must("", "topic copy jobs.zue-schedule"+from).stderr, "the copy's records wait")
+	require.Contains(t, copied.must("unwanted\n", "produce jobs --delay 1h --id x").stderr, "nothing will be appended for now")
+	copied.must("", "schedule cancel jobs x")
+	copied.must("", "topic alter jobs.zue-schedule schedule.enable=true")
+	require.Contains(t, copied.run("", "produce jobs --delay 1h --id a").stderr, "nothing was scheduled or replaced")
+	require.Contains(t, copied.run("v\n", "produce jobs --header zue-schedule-at=1").stderr, "use --at or --delay")
 	for _, name := range []string{"plain", "default.zue-schedule"} {
 		require.Contains(t, copied.must("", "topic copy jobs.zue-schedule --as "+name+from).stderr, "never fall due")
 	}

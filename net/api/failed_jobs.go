@@ -67,5 +67,5 @@ type PartitionJobs struct {
 type JobRange struct {
 	First uint64 `json:"first"`
 	Last  uint64 `json:"last"`
-	State string `json:"state" enum:"dead-lettered,rejected,exhausted,expired" doc:"In each state but dead-lettered, the jobs were dropped."`
+	State string `json:"state" enum:"dead-lettered,rejected,exhausted,expired,delayed" doc:"In the states rejected, exhausted and expired, the jobs were dropped. Only a forget of one job returns delayed, if that job was waiting for a retry."`
 }

@@ -47,6 +47,7 @@ type ScheduleName struct {
 type OpenedSchedule struct {
 	Name      string `json:"name" doc:"The schedule topic, to which a producer appends its scheduled records."`
 	NowMillis int64  `json:"now_ms" doc:"The cluster's time, from which a delay counts, in milliseconds since 1970."`
+	Problem   string `json:"problem,omitempty" doc:"Why no record can be appended to the target until an operator acts."`
 }
 
 // Schedules is the result of [ListSchedules].

@@ -25,7 +25,7 @@ type Schedule struct {
 	Target uint32
 	// Author is the [Change.ScheduleAuthor] of the change that chose the target.
 	Author string
-	// Paused is set by [PauseSchedules], until the topic is bound again.
+	// Paused is set by [PauseSchedules] and in an imported topic, until the topic is bound again.
 	Paused bool
 }
 
@@ -33,8 +33,8 @@ func (s settings) schedule() Schedule {
 	return Schedule{uint32(s.number(scheduleTarget)), s.value(scheduleAuthor), s.value(schedulePaused) == "true"}
 }
 
-// PauseSchedules marks all schedule topics as paused. It is for the catalog of a log that is being restored to an earlier
-// point, before its first checkpoint is written.
+// PauseSchedules marks all schedule topics as paused. It is for the catalog of a log that is being restored or
+// salvaged, before its first checkpoint is written.
 func PauseSchedules(c *Catalog) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -108,6 +108,9 @@ func (s planner) planSchedule(ch *Change, view views, plan *changePlan) error {
 			return err
 		}
 		change[schedulePaused] = SettingValue{Setting: schedulePaused, Op: Unset}
+		if ch.Import && ch.Op == Create { // the original may still be appending the same records
+			change[schedulePaused] = SettingValue{Setting: schedulePaused, Value: "true"}
+		}
 		change[scheduleTarget] = scheduleTarget.withNumber(uint64(target))
 		change[scheduleAuthor], err = SettingValue{Setting: scheduleAuthor, Value: ch.ScheduleAuthor}.Normalize()
 		if err != nil {

@@ -70,8 +70,7 @@ func (s *Source) fillNewLog(ctx context.Context, log *storage.Log, reusedSegment
 	if !s.converting && s.isLibraryLog() {
 		return id, nil // the log stays with a program that embeds the storage library, so it needs no cluster
 	}
-	// Such a log often serves only to rescue a topic, whose records the original cluster has fired or will fire.
-	if !s.opts.Until.isEndOfLog() {
+	if mayMissFirings(s) {
 		catalog.PauseSchedules(s.catalog)
 	}
 	id, err = core.Rebootstrap(log, &s.Former, s.catalog, s.opts.Rand, s.opts.Now())

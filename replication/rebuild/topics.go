@@ -190,3 +190,10 @@ func PausedSchedules(s *Source) (names []string) {
 	}
 	return names
 }
+
+// mayMissFirings reports whether the new log may have scheduled records pending that the old cluster has since appended or
+// cancelled: it ends at an earlier point or with a base backup, or has lost entries.
+func mayMissFirings(s *Source) bool {
+	isContinuous := s.plan != nil && len(s.plan.ArchivedSegments) > 0
+	return !s.opts.Until.isEndOfLog() || s.Backup && !isContinuous || len(s.Damage) > 0
+}

@@ -250,6 +250,7 @@ func (t *topic) changesFor(settings client.Settings) client.Settings {
 		switch wanted, found := settings[s.Name]; {
 		case s.Overridden && !found:
 			changes[s.Name] = "" // resets the setting to its default
+		case s.Name == api.ScheduleSetting: // setting it again ends the pause with which an imported schedule topic begins
 		case s.Overridden && strings.TrimSpace(wanted) == s.Value:
 			delete(changes, s.Name) // the copy already has this value
 		}

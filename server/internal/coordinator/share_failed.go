@@ -75,9 +75,9 @@ type partitionFailures struct {
 // findFailedJobs returns the records on which a share group has given up, by partition, limited to query.Topic if that
 // is set. The second result only counts further failed records: those whose offsets are no longer known, and those
 // whose dead letters are not written yet. The caller must have the given permission on the group and on each topic with
-// failed records.
+// failed records. With retrying, query.Offset also selects a job that waits for a retry.
 func (c *Coordinator) findFailedJobs(
-	caller *broker.Caller, permission api.Permission, query api.JobQuery,
+	caller *broker.Caller, permission api.Permission, query api.JobQuery, retrying bool,
 ) (found []partitionFailures, result api.FailedJobs, err error) {
 	if err := caller.CheckGroup(permission, query.Group); err != nil {
 		return nil, result, err
@@ -114,6 +114,9 @@ func (c *Coordinator) findFailedJobs(
 			failures, more := m.Shares.Failures(query.Group, q.Partition.Number())
 			if query.Offset != nil {
 				failures, more = failureAt(failures, *query.Offset), 0
+				if retrying && failures == nil {
+					failures = share.AwaitingRetry(m.Shares, query.Group, q.Partition.Number(), *query.Offset)
+				}
 			}
 			if len(failures) > 0 || more > 0 {
 				found = append(found, partitionFailures{q.Partition, failures})
@@ -169,7 +172,7 @@ func (c *Coordinator) queriedPartitions(
 
 // listFailedJobs returns the offsets on which a share group has given up, whether dead-lettered or dropped.
 func (c *Coordinator) listFailedJobs(caller *broker.Caller, query api.JobQuery) (api.FailedJobs, error) {
-	queues, result, err := c.findFailedJobs(caller, api.PermissionDescribe, query)
+	queues, result, err := c.findFailedJobs(caller, api.PermissionDescribe, query, false)
 	if err != nil {
 		return api.FailedJobs{}, err
 	}
@@ -187,7 +190,7 @@ func (c *Coordinator) redrive(caller *broker.Caller, query api.JobQuery) (api.Fa
 	if err := c.checkWorker(caller, query.Group); err != nil {
 		return api.FailedJobs{}, err
 	}
-	queues, result, err := c.findFailedJobs(caller, api.PermissionRead, query)
+	queues, result, err := c.findFailedJobs(caller, api.PermissionRead, query, false)
 	if err != nil {
 		return api.FailedJobs{}, err
 	}
@@ -233,7 +236,7 @@ func jobAttrs(query api.JobQuery) []any {
 // forgetJobs lets an operator dismiss the jobs that a share group has given up on without a dead letter. With
 // query.DeadLettered, it also dismisses those that have one. It returns the dismissed jobs.
 func (c *Coordinator) forgetJobs(caller *broker.Caller, query api.JobsToForget) (api.FailedJobs, error) {
-	queues, _, err := c.findFailedJobs(caller, api.PermissionRead, query.JobQuery)
+	queues, _, err := c.findFailedJobs(caller, api.PermissionRead, query.JobQuery, true)
 	if err != nil {
 		return api.FailedJobs{}, err
 	}

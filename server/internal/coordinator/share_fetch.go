@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/zue-log/zue/net/api"
@@ -250,6 +251,9 @@ func (f *shareFetch) resolve() error {
 		// In a reserved topic, the group would read its own state records, and each acknowledgement would add another.
 		if err == nil && wire.ReservedTopic(p.Ref.Topic()) {
 			err = errcode.New(errcode.TopicForbidden, "the internal topic %s cannot be a queue", p.Ref.Topic())
+		}
+		if target, isSchedule := strings.CutSuffix(p.Ref.Topic(), api.ScheduleSuffix); err == nil && isSchedule {
+			err = errcode.New(errcode.InvalidTopic, "a schedule topic has records that are not due yet: work on %s", target)
 		}
 		b, boundsErr := f.caller.Bounds(p.Ref)
 		if p.Err = cmp.Or(err, boundsErr); p.Err != nil {

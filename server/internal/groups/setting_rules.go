@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/server/internal/share"
 )
 
@@ -42,7 +43,7 @@ var (
 			"or reaches the delivery limit.",
 		kind:  Text,
 		parse: parseDeadLetterTopic,
-		want:  "empty, or the name of a topic that does not begin with __",
+		want:  "empty, or the name of a topic that does not begin with __, and is no schedule topic",
 	}
 	shareReset = &settingRule{
 		name:         "share.auto.offset.reset",
@@ -136,7 +137,7 @@ var (
 
 // parseDeadLetterTopic returns s unchanged, and reports whether it is empty or a valid name of a non-internal topic.
 func parseDeadLetterTopic(s string) (string, bool) {
-	return s, topicName.MatchString(s) && !strings.HasPrefix(s, "__")
+	return s, topicName.MatchString(s) && !strings.HasPrefix(s, "__") && !strings.HasSuffix(s, catalog.ScheduleSuffix)
 }
 
 // parseReset parses a value of share.auto.offset.reset: "latest", "earliest", or for example "by_duration:PT1H".

@@ -380,6 +380,7 @@ func (r *rebuilder) replace(
 		return err
 	}
 	r.result.OldDir = old
+	reportPausedSchedules(r.out, src)
 	if id.Member {
 		fmt.Fprintf(r.out, "Done: %s has the log of node %d of the new cluster %016x.\n",
 			dir, id.Peer.Node(), id.Cluster)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"slices"
 	"syscall"
 	"time"
@@ -156,10 +157,7 @@ func (r *rebuilder) restore(ctx context.Context, source, dir string, point rebui
 	if hasSuspended {
 		fmt.Fprintln(r.out, `The cluster's retention is suspended until you confirm it: see "zue-client config list".`)
 	}
-	for _, name := range rebuild.PausedSchedules(src) {
-		fmt.Fprintf(r.out, "The scheduled records in %s wait until you run \"zue-client topic alter %[1]s "+
-			"schedule.enable=true\".\n", name)
-	}
+	reportPausedSchedules(r.out, src)
 	if !point.Time.IsZero() {
 		r.reportTime(src, point.Time)
 	}
@@ -322,5 +320,13 @@ func (r *rebuilder) reportDeletion(src *rebuild.Source, name string) {
 	if src.Recreated {
 		fmt.Fprintln(r.out,
 			"The backup also has a later topic with this name. To get that one, restore without --before-deletion-of.")
+	}
+}
+
+// reportPausedSchedules names the schedule topics that a new log has paused.
+func reportPausedSchedules(out io.Writer, src *rebuild.Source) {
+	for _, name := range rebuild.PausedSchedules(src) {
+		fmt.Fprintf(out, "The scheduled records in %s wait, because some may have been appended or cancelled already. "+
+			"Review them, and run \"zue-client topic alter %[1]s schedule.enable=true\".\n", name)
 	}
 }

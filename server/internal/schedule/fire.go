@@ -57,8 +57,8 @@ func (t *topic) fire(reader *broker.Caller) error {
 	if err != nil {
 		return err
 	}
-	if to.Paused {
-		return errPaused(to.Name + api.ScheduleSuffix)
+	if err := to.checkMayFire(b); err != nil {
+		return err
 	}
 	writer := b.OnBehalfOf(to.Author)
 	defer writer.Meter.Close()
@@ -112,10 +112,20 @@ func (t *topic) closeGate() error {
 	return nil
 }
 
-// errPaused is the error of a schedule topic that a restore has paused.
-func errPaused(name string) error {
-	return errcode.New(errcode.ChangeRefused, "the cluster was restored to an earlier point, and the original one may "+
-		"have appended these records since: to append them here, run %s", rebind(name))
+// checkMayFire returns an error if the schedule topic is paused, or its creator may not write to the target.
+func (to target) checkMayFire(b *broker.Broker) error {
+	command := rebind(to.Name + api.ScheduleSuffix)
+	if to.Paused {
+		return errcode.New(errcode.ChangeRefused, "the schedule topic was restored, salvaged or copied, so its records may "+
+			"have been appended or cancelled already: review them, and run %s", command)
+	}
+	creator := b.OnBehalfOf(to.Author)
+	defer creator.Meter.Close()
+	if err := creator.Authorizer.CheckTopic(api.PermissionWrite, to.Name); err != nil { // not audited, because it repeats
+		return fmt.Errorf("as %q, the creator of the schedule topic: %w; to use your own permissions, run %s",
+			ownerOf(to.Schedule), err, command)
+	}
+	return nil
 }
 
 // commit appends a round, on the condition that the book has seen the whole schedule topic.
@@ -154,8 +164,7 @@ func (t *topic) retryRefused() {
 func (t *topic) prepare(reader, writer *broker.Caller, to target, now int64) (*round, error) {
 	checker, err := broker.NewRecordChecker(writer, to.Partition(0))
 	if err != nil {
-		return nil, fmt.Errorf("as the creator of the schedule topic: %w; to use your own permissions, run %s",
-			err, rebind(to.Name+api.ScheduleSuffix))
+		return nil, err
 	}
 	entries := t.book.waiting.dueBy(now, t.roundSize)
 	defer reader.Meter.Keep(reader.Meter.Taken())

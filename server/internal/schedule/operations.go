@@ -70,8 +70,12 @@ func (s *Service) open(c *broker.Caller, in api.ScheduleName) (opened api.Opened
 	if err != nil {
 		return opened, err
 	}
-	if _, err := s.targetOf(t.number); err != nil {
+	to, err := s.targetOf(t.number)
+	if err != nil {
 		return opened, err
+	}
+	if err := to.checkMayFire(s.broker); err != nil {
+		opened.Problem = err.Error()
 	}
 	// A new leader learns the clocks of the other nodes only with their next reports.
 	err = c.AwaitLeader(func() error {
@@ -128,8 +132,8 @@ func (t *topic) summary(c *broker.Caller, now int64) api.Schedule {
 	s := t.service
 	own, _ := s.broker.Catalog.TopicOf(t.number)
 	to, problem := s.targetOf(t.number)
-	if problem == nil && to.Paused {
-		problem = errPaused(own.Name)
+	if problem == nil {
+		problem = to.checkMayFire(s.broker)
 	}
 	late := s.overdueBefore(now)
 	t.mu.Lock()

@@ -195,10 +195,10 @@ func (s *Service) targetOf(number uint32) (target, error) {
 	t, exists := s.broker.Catalog.TopicOf(schedule.Target)
 	switch {
 	case !exists:
-		return target{}, errcode.New(errcode.InvalidRecord,
-			"the target was deleted: undelete it, or create it again and run %s", rebind(own.Name))
+		return target{}, errcode.New(errcode.PolicyRefusal,
+			"the target was deleted: undelete it, or run %s to use a new topic with its name", rebind(own.Name))
 	case t.Name+api.ScheduleSuffix != own.Name: // permissions go by names
-		return target{}, errcode.New(errcode.InvalidRecord, "the schedule topic or its target has got another name: "+
+		return target{}, errcode.New(errcode.PolicyRefusal, "the schedule topic or its target has got another name: "+
 			"delete %s, and undelete it with the name of the target followed by %s", own.Name, api.ScheduleSuffix)
 	}
 	return target{broker.Topic(t), schedule}, nil

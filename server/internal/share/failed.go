@@ -186,6 +186,14 @@ func (m *Machine) Failures(name string, partition uint32) (listed []Failure, unl
 	return listed, q.evictedFailures.deadLettered + q.evictedFailures.dropped
 }
 
+// AwaitingRetry returns the record at an offset as a list of failures if it waits for a retry, and otherwise nil.
+func AwaitingRetry(m *Machine, name string, partition uint32, offset uint64) []Failure {
+	if q := m.queue(name, partition); q != nil && q.parked.stateAt(offset) == delayed {
+		return []Failure{{offset, offset + 1, delayed}}
+	}
+	return nil
+}
+
 // failures converts ranges of failed offsets to their exported form.
 func failures(spans []parkedSpan) (all []Failure) {
 	for _, s := range spans {
@@ -221,10 +229,9 @@ func (m *Machine) Redrive(name string, partition uint32, ranges []Range) (c stat
 		spans = append(spans, q.parked.find(r.First, r.End, State.canBeRedriven)...)
 	}
 	q.parkAll(spans, redriven)
-	if len(spans) > 0 {
-		if !planted.Bug("redriven out of order") {
-			q.discardOrder()
-		}
+	// Even if nothing is redriven, the keys of the failed jobs that compaction has removed must go on.
+	if !planted.Bug("redriven out of order") {
+		q.discardOrder()
 	}
 	q.group.wakeFetches()
 	q.save(&c)
@@ -232,7 +239,7 @@ func (m *Machine) Redrive(name string, partition uint32, ranges []Range) (c stat
 }
 
 // ForgetFailures lets an operator dismiss the records of a partition on which a share group has given up. If only is not
-// nil, it forgets the record at that offset. Otherwise it forgets those without a dead letter and, if deadLettered is true,
+// nil, it forgets the record at that offset, even if that waits for a retry. Otherwise it forgets those without a dead letter and, if deadLettered is true,
 // the others too. It returns their offsets.
 func (m *Machine) ForgetFailures(
 	name string, partition uint32, deadLettered bool, only *uint64,
@@ -246,7 +253,7 @@ func (m *Machine) ForgetFailures(
 	countsBefore := q.evictedFailures
 	switch {
 	case only != nil:
-		spans = q.parked.find(*only, *only+1, State.failed)
+		spans = q.parked.find(*only, *only+1, func(s State) bool { return s.failed() || s == delayed })
 	case deadLettered:
 		spans = q.parked.find(0, math.MaxUint64, State.failed)
 		q.evictedFailures = evictedCounts{}

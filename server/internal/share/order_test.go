@@ -137,6 +137,15 @@ func TestAFailedJobBlocksItsKey(t *testing.T) {
 	require.Equal(t, []uint64{2}, k.fetch("w", 10), "a job whose record is gone cannot be redriven")
 }
 
+func TestARedriveUnblocksAKeyWhoseFailedJobWasCompactedAway(t *testing.T) {
+	k := newKeyed(t, "a", "a")
+	k.end("w", k.fetch("w", 10)[0], Reject)
+	k.removed[0] = true
+	c, _ := k.Redrive("g", 1, nil)
+	k.commit(c)
+	require.Equal(t, []uint64{1}, k.fetch("w", 10))
+}
+
 func TestARedrivenJobWaitsForTheRunningOne(t *testing.T) {
 	k := newKeyed(t, "a", "a", "a")
 	k.settings.Ordering.BlockOnFailure = false

@@ -110,3 +110,16 @@ func TestFullLinesAreReported(t *testing.T) {
 	require.True(t, g.Offsets[0].Queue.Full)
 	require.Contains(t, g.Problems[0], "runs no new jobs of 1 partition")
 }
+
+func TestAJobThatWaitsForARetryCanBeForgotten(t *testing.T) {
+	f := start(t, 1)
+	f.configure("share.order.by.key=true")
+	f.enqueue("a1", "a2")
+	jobs := f.receive("a1")
+	require.Zero(t, f.changeJobs("forget", `{"offset":0}`), "it is running")
+	f.Settle(http.StatusOK, "release", `,"delay":"1h"`, jobs...)
+	require.Zero(t, f.changeJobs("forget", `{}`))
+	require.Zero(t, f.changeJobs("redrive", `{"offset":0}`))
+	require.EqualValues(t, 1, f.changeJobs("forget", `{"offset":0}`))
+	f.receive("a2")
+}

@@ -222,6 +222,13 @@ func TestAppendsAreValidatedForTheTarget(t *testing.T) {
 	require.Zero(t, f.list("").Schedule.Pending)
 }
 
+func TestAScheduleTopicIsNoQueue(t *testing.T) {
+	f := start(t, 1)
+	f.send(in(time.Hour, "a", "early"))
+	require.Contains(t, f.Want(http.StatusUnprocessableEntity, "POST /v1/queues/g/receive", `{"topic":"`+schedule+`"}`), "not due")
+	require.ErrorIs(t, servertest.ConfigureGroup(t, f.kafka, "errors.deadletterqueue.topic.name="+schedule), kerr.InvalidConfig)
+}
+
 func TestNothingRemovesAPendingRecord(t *testing.T) {
 	f := start(t, 1)
 	f.send(in(time.Hour, "a", "kept"))
@@ -296,7 +303,7 @@ func TestARefusingTargetKeepsItsRecords(t *testing.T) {
 	// A new topic with the same name gets nothing until somebody says so.
 	f.Want(http.StatusCreated, "POST /v1/topics", `{"name":"jobs"}`)
 	require.NoError(t, f.alter("jobs", "max.message.bytes", "200"))
-	require.ErrorIs(t, f.kafka.ProduceSync(t.Context(), in(0, "new", "new")).FirstErr(), kerr.InvalidRecord)
+	require.ErrorIs(t, f.kafka.ProduceSync(t.Context(), in(0, "new", "new")).FirstErr(), kerr.PolicyViolation)
 	require.NoError(t, f.alter(schedule, api.ScheduleSetting, "true"))
 	f.awaitFired("small")
 	f.awaitProblem(`the id "large"`)
@@ -337,8 +344,9 @@ func TestPermissionsOnTheTarget(t *testing.T) {
 	// The leader fires as the creator.
 	root.Want(http.StatusNoContent, "DELETE /v1/users/"+creatorName, "")
 	f := &fixture{Cluster: c.Cluster, API: root, t: t, kafka: c.Kafka("root")}
+	require.Contains(t, f.Want(http.StatusOK, "PUT /v1/topics/jobs/schedule", ""), creatorName, "a producer learns of it at once")
 	f.send(in(-time.Minute, "a", "late"))
-	f.awaitProblem("as the creator of the schedule topic")
+	f.awaitProblem("the creator of the schedule topic")
 	require.Empty(t, f.fired())
 	require.NoError(t, f.alter(schedule, api.ScheduleSetting, "true"))
 	f.awaitFired("late")

@@ -59,7 +59,8 @@ func noSuchJob(query api.JobQuery) error {
 	if query.Topic != "" {
 		where += fmt.Sprintf(" in topic %q", query.Topic)
 	}
-	return fmt.Errorf(`there is no failed job at %s: "zue-client group failed" lists the failed jobs`, where)
+	return fmt.Errorf(`there is no failed job at %s: "zue-client group failed" lists the failed jobs, `+
+		"and forget also takes a job while it waits for a retry", where)
 }
 
 func (a *app) failedJobsCommand() *cobra.Command {

@@ -4,6 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
+	"slices"
+	"strings"
 
 	"github.com/spf13/cobra"
 
@@ -39,6 +42,8 @@ These settings apply to share groups:
                                              Kafka's clients have no delay unless the group sets one)
   share.retry.backoff.max.ms                 the delay stops growing at this value (default 5m)
   share.partition.max.record.locks           the maximum number of in-flight records per partition (default 2000)
+  share.order.by.key                         whether the jobs of each key run one after the other (default false)
+  share.order.on.failure                     whether a failed job then holds up its key: block (default) or continue
   share.isolation.level                      read_committed (default) or read_uncommitted
   share.heartbeat.interval.ms                the time between two heartbeats of a member (default 5s)
   share.session.timeout.ms                   a member is removed after this time without a heartbeat (default 45s)
@@ -69,8 +74,12 @@ func (a *app) alterGroup(ctx context.Context, c *client.Client, group string, se
 		return fmt.Errorf("group %q: %w", group, cli.NeedsPermission(api.PermissionAdmin, serverMessageOnly(err)))
 	}
 	// The group has changed, so a further failure only omits a warning.
-	if _, err := c.Group(ctx, group); cli.IsCode(err, wire.CodeUnknownGroup) {
+	isForQueues := func(name string) bool { return settings[name] != "" && !strings.HasPrefix(name, "consumer.") }
+	switch g, err := c.Group(ctx, group); {
+	case cli.IsCode(err, wire.CodeUnknownGroup):
 		a.Warn("group %q does not exist: the settings apply when it does", group)
+	case err == nil && g.Type != "share" && slices.ContainsFunc(slices.Collect(maps.Keys(settings)), isForQueues):
+		a.Warn("group %q is a consumer group, on which the settings of share groups have no effect", group)
 	}
 	if topic := settings["errors.deadletterqueue.topic.name"]; topic != "" {
 		if _, err := c.Topic(ctx, topic); errors.Is(err, client.ErrUnknownTopic) {

@@ -435,6 +435,9 @@ func (p *producer) report(failure error) error {
 	if isScheduled {
 		where = " in " + p.options.schedule.topic.Name()
 	}
+	if failure == nil && p.options.schedule.id != "" && result.Records == 0 {
+		return errors.New("--id: the input has no record, so nothing was scheduled or replaced")
+	}
 	if failure == nil && isScheduled {
 		p.app.Warn("%s", p.options.schedule.summary(result.Topic, result.Records))
 		return nil

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 	"unicode/utf8"
@@ -33,7 +34,8 @@ type scheduling struct {
 	delay   time.Duration
 	id      string
 
-	topic *client.Topic // the schedule topic
+	topic   *client.Topic // the schedule topic
+	problem string        // why it cannot append records now, or ""
 	// clusterTime was the cluster's time no earlier than openedAt, by this machine's monotonic clock.
 	clusterTime, openedAt time.Time
 	lastDueMillis         int64 // of the latest record, or 0; it belongs to the filler's goroutine
@@ -58,6 +60,8 @@ func (s *scheduling) parseFlags(cmd *cobra.Command, topic string) (err error) {
 	err = cmp.Or(cli.Exclusive(cmd, "at", "delay"), cli.Exclusive(cmd, "expect-offset", "at", "delay"))
 	s.enabled = cli.Given(cmd, "at") || cli.Given(cmd, "delay")
 	target, isSchedule := strings.CutSuffix(topic, api.ScheduleSuffix)
+	headers, _ := cmd.Flags().GetStringArray("header") // the flag exists
+	isTime := func(header string) bool { return strings.HasPrefix(header, scheduled.AtHeader+"=") }
 	switch hasID := cli.Given(cmd, "id"); {
 	case err != nil:
 		return err
@@ -67,6 +71,8 @@ func (s *scheduling) parseFlags(cmd *cobra.Command, topic string) (err error) {
 		return program.Usagef("--id %.50q: must have 1 to %d bytes of UTF-8", s.id, scheduled.MaxID)
 	case s.enabled && isSchedule:
 		return program.Usagef("%s is a schedule topic: with --at or --delay, name its target, %s", topic, target)
+	case !isSchedule && slices.ContainsFunc(headers, isTime):
+		return program.Usagef("--header %s: has no effect outside a schedule topic: use --at or --delay", scheduled.AtHeader)
 	case !cli.Given(cmd, "at"):
 		return nil
 	}
@@ -84,7 +90,7 @@ func (s *scheduling) open(ctx context.Context, c *client.Client, target string) 
 	if err != nil {
 		return err
 	}
-	s.clusterTime = time.UnixMilli(opened.NowMillis)
+	s.clusterTime, s.problem = time.UnixMilli(opened.NowMillis), opened.Problem
 	if ago := s.clusterTime.Sub(s.at); !s.at.IsZero() && ago > maxPast {
 		return fmt.Errorf("--at %s: was %s ago: check the date and the time zone, or use --delay 0 for records that are due now",
 			s.at.Format(time.RFC3339), units.Duration(ago.Round(time.Minute)))
@@ -141,5 +147,9 @@ func (s *scheduling) summary(target string, records uint64) string {
 		return text
 	}
 	left := max(time.UnixMilli(s.lastDueMillis).Sub(s.clusterTime)-time.Since(s.openedAt), 0)
-	return fmt.Sprintf("%s, due at %s (in %s)", text, dueTime(s.lastDueMillis), units.Duration(left.Round(time.Second)))
+	text = fmt.Sprintf("%s, due at %s (in %s)", text, dueTime(s.lastDueMillis), units.Duration(left.Round(time.Second)))
+	if s.problem != "" {
+		text += "; but nothing will be appended for now: " + s.problem
+	}
+	return text
 }

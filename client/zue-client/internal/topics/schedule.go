@@ -52,6 +52,6 @@ func adaptScheduleSetting(settings client.Settings, original, copied string) str
 		settings[api.ScheduleSetting] = "false"
 		return copied + " is an ordinary topic, whose records never fall due, because its name is not " + original
 	}
-	return "both clusters now append the pending records to their topic " + strings.TrimSuffix(copied, api.ScheduleSuffix) +
-		": if only the copy should, delete the original " + original
+	return "the copy's records wait, because the original may append them too: when it no longer does, " +
+		`run "zue-client topic alter ` + copied + " " + api.ScheduleSetting + `=true"`
 }
