@@ -15,7 +15,7 @@ const MaxScheduled = 1000
 // OpenSchedule prepares a producer to schedule records for a topic. It requires the write permission on that topic and on
 // its schedule topic. If there is no schedule topic yet, it creates one, which requires the create permission.
 var OpenSchedule = Op[ScheduleName, OpenedSchedule]{
-	Name: "schedule.open", HTTP: "PUT /v1/topics/{topic}/schedule", OnLeader: true,
+	Name: "schedule.open", HTTP: "POST /v1/topics/{topic}/schedule", OnLeader: true,
 	Summary: "Create the schedule topic of a topic, unless it exists",
 }
 

@@ -12,7 +12,7 @@ import (
 // in which a failed job blocks a queued one.
 func (c *cluster) writeJobs() {
 	c.createTopic("reminders", 1, nil)
-	c.do("PUT /v1/topics/reminders/schedule", nil)
+	c.do("POST /v1/topics/reminders/schedule", nil)
 	scheduled := func(id, at string) object {
 		return object{"key": id, "value": id, "headers": list{
 			object{"key": "zue-schedule-at", "value": at}, object{"key": "zue-schedule-key", "value": "customer"},

@@ -47,7 +47,7 @@ func start(t *testing.T, nodes int, tune ...func(*broker.Options)) *fixture {
 	})
 	f.API, f.kafka = servertest.NewAPI(t, f.Nodes[0].Address), servertest.KafkaClient(t, f.Nodes[0].Address)
 	f.Want(http.StatusCreated, "POST /v1/topics", `{"name":"jobs"}`)
-	opened := servertest.Decoded[api.OpenedSchedule](t, f.Want(http.StatusOK, "PUT /v1/topics/jobs/schedule", ""))
+	opened := servertest.Decoded[api.OpenedSchedule](t, f.Want(http.StatusOK, "POST /v1/topics/jobs/schedule", ""))
 	require.GreaterOrEqual(t, opened.NowMillis, began.UnixMilli(), "the cluster has just elected its leader")
 	return f
 }
@@ -286,7 +286,7 @@ func TestScheduleTopicsAreCreatedOnPurpose(t *testing.T) {
 
 func TestARefusingTargetKeepsItsRecords(t *testing.T) {
 	f := start(t, 1)
-	f.Want(http.StatusOK, "PUT /v1/topics/default/schedule", "")
+	f.Want(http.StatusOK, "POST /v1/topics/default/schedule", "")
 	other := in(time.Hour, "other", "other")
 	other.Topic = "default" + api.ScheduleSuffix
 	f.send(in(time.Hour, "large", strings.Repeat("x", 200)), in(time.Hour, "small", "small"), in(time.Hour, "c", "c"), other)
@@ -332,7 +332,7 @@ func TestPermissionsOnTheTarget(t *testing.T) {
 	creatorName, eve := "creator-"+strings.Repeat("x", 50), root.AddUser("eve", "admin", schedule)
 	creator := root.AddUser(creatorName, "admin", "jobs*")
 	eve.Want(http.StatusForbidden, "POST /v1/topics", `{"name":"`+schedule+`","settings":{"schedule.enable":"true"}}`)
-	creator.Want(http.StatusOK, "PUT /v1/topics/jobs/schedule", "")
+	creator.Want(http.StatusOK, "POST /v1/topics/jobs/schedule", "")
 
 	// The schedule topic is a way to write and to read the target.
 	require.ErrorIs(t, c.Kafka("eve").ProduceSync(t.Context(), in(0, "a", "v")).FirstErr(), kerr.TopicAuthorizationFailed)
@@ -344,7 +344,7 @@ func TestPermissionsOnTheTarget(t *testing.T) {
 	// The leader fires as the creator.
 	root.Want(http.StatusNoContent, "DELETE /v1/users/"+creatorName, "")
 	f := &fixture{Cluster: c.Cluster, API: root, t: t, kafka: c.Kafka("root")}
-	require.Contains(t, f.Want(http.StatusOK, "PUT /v1/topics/jobs/schedule", ""), creatorName, "a producer learns of it at once")
+	require.Contains(t, f.Want(http.StatusOK, "POST /v1/topics/jobs/schedule", ""), creatorName, "a producer learns of it at once")
 	f.send(in(-time.Minute, "a", "late"))
 	f.awaitProblem("the creator of the schedule topic")
 	require.Empty(t, f.fired())
