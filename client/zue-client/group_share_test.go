@@ -170,10 +170,15 @@ func TestWorkDoesNotWaitForeverBehindAFailingJob(t *testing.T) {
 	t.Parallel()
 	port, _ := startServer(t)
 	run := runOn(t, port)
-	require.Equal(t, exitOK, run("", "group alter g share.order.by.key=true share.retry.backoff.ms=1").code)
-	require.Equal(t, exitOK, run("b:0\na:1\na:0\n", "produce default -K :").code)
-	got := drain(t, port, "--give-up-after 100ms", "exit $(cat)")
-	require.NotEqual(t, exitOK, got.code)
+	require.Equal(t, exitOK, run("a:1\na:2\n", "produce default -K :").code)
+	// The job's next retry is an hour away, so the last worker has no failure of its own to go by.
+	for _, c := range []struct{ backoff, count string }{{"1", "4"}, {"1h", "1"}} {
+		require.Equal(t, exitOK, run("", "group alter g share.order.by.key=true share.retry.backoff.ms="+c.backoff).code)
+		require.Equal(t, exitOK, startWork(t.Context(), "127.0.0.1:"+port, "-n "+c.count, "false").wait().code)
+	}
+	got := drain(t, port, "--give-up-after 1ms", "cat")
+	require.Equal(t, exitFailed, got.code)
+	require.Empty(t, got.stdout)
 	require.Contains(t, got.stderr, "1 job keeps failing")
 }
 
