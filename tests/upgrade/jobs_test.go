@@ -27,7 +27,10 @@ func (w *workload) addReminders() {
 		write := l.begin(1)
 		err := w.sendToAny(ctx, request{
 			method: "POST", path: "/v1/topics/" + remindersTopic + "/records", token: w.token,
-			body: object{"records": []object{{"key": fmt.Sprint(write.id % 3), "value": l.value(write, 0), "schedule": object{"delay": "300ms"}}}},
+			body: object{
+				"schedule": object{"delay": "300ms"},
+				"records":  []object{{"key": fmt.Sprint(write.id % 3), "value": l.value(write, 0)}},
+			},
 		})
 		refusal, isRefused := errors.AsType[*problem](err)
 		write.undone = isRefused && !refusal.MaybeApplied
