@@ -22,7 +22,7 @@ func (w *workload) addReminders() {
 	l, _ := w.addLedger(remindersTopic, 1, nil)
 	_, err := client.Call(w.t.Context(), w.admin, api.OpenSchedule, api.ScheduleName{Topic: remindersTopic})
 	require.NoError(w.t, err)
-	var confirmed []*write // whose records no check has looked for yet
+	var confirmed []*write
 	w.addTask("scheduled records", appender, 10, func(ctx context.Context) error {
 		write := l.begin(1)
 		err := w.sendToAny(ctx, request{
@@ -49,11 +49,13 @@ func (w *workload) addReminders() {
 			return err
 		})
 	}
-	w.addChecker("scheduled records", func(*contents) error { // the ledger's checker has noted where they are
-		if i := slices.IndexFunc(confirmed, func(c *write) bool { return c.positions == nil }); i >= 0 {
+	// The ledger cannot demand these records, because the responses do not have their offsets.
+	w.addChecker("scheduled records", func(c *contents) error {
+		confirmed = slices.DeleteFunc(confirmed, func(trimmed *write) bool { return trimmed.id < l.firstID })
+		fired := countValues(c.topics[remindersTopic])
+		if i := slices.IndexFunc(confirmed, func(w *write) bool { return fired[l.value(w, 0)] == 0 }); i >= 0 {
 			return fmt.Errorf("write %d was scheduled, but has never fired", confirmed[i].id)
 		}
-		confirmed = nil
 		return nil
 	})
 

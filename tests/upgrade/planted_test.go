@@ -62,6 +62,8 @@ func (w *workload) plantedLosses() []plantedLoss {
 		{"jobs of " + httpQueue.group, "a repeated result", repeatLast(httpQueue.resultsTopic())},
 		{"jobs of " + kafkaQueue.group, "lost dead letters", keepLast(kafkaQueue.deadTopic(), 0)},
 		{"jobs of " + kafkaQueue.group, "a repeated dead letter", repeatLast(kafkaQueue.deadTopic())},
+		{"scheduled records", "records that never fire", keepLast(remindersTopic, 0)},
+		{"order by key", "results in another order", func(c *contents) { slices.Reverse(c.topics[orderedResults]) }},
 		{"tenants", "a user that is back", func(c *contents) { c.tenants["user of tenant-deleted"] = "back" }},
 		{"audit log", "lost records", keepLast(wire.AuditTopic, 2)},
 	}
