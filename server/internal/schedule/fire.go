@@ -42,7 +42,6 @@ type round struct {
 func (t *topic) fire(reader *broker.Caller) error {
 	s, b := t.service, t.service.broker
 	policy, _ := b.Policy(t.number)
-	t.retryRefused()
 	now := s.now()
 	if t.book.waiting.firstAt() > now {
 		return nil
@@ -82,14 +81,14 @@ func (t *topic) fire(reader *broker.Caller) error {
 		if err := t.closeGate(); err != nil {
 			return err
 		}
-		complete, err := t.catchUp(reader)
+		continued, err := t.follow(reader)
 		if err != nil {
 			return err
 		}
 		if planted.Bug("replacement overlooked") {
 			continue
 		}
-		if !complete || slices.ContainsFunc(r.entries, func(e entry) bool { return !t.book.mayFire(e) }) {
+		if !continued || slices.ContainsFunc(r.entries, func(e entry) bool { return !t.book.mayFire(e) }) {
 			r = nil
 		}
 	}

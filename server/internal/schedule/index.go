@@ -28,7 +28,7 @@ func (p position) before(other position) bool {
 	return p.at < other.at || p.at == other.at && p.offset < other.offset
 }
 
-// entry is what the leader keeps of a pending record.
+// entry is what a node keeps of a pending record.
 type entry struct {
 	position
 	id   id

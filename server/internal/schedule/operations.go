@@ -297,7 +297,7 @@ func (s *Service) cancel(c *broker.Caller, in api.ScheduledIDs) (result api.Canc
 	return result, nil
 }
 
-// Stats has the figures of a node for its status and its metrics. All but Fired are 0 on a follower.
+// Stats has the figures of a node for its status and its metrics. Pending and Overdue are 0 on a follower.
 type Stats struct {
 	Pending, Overdue int
 	Memory           int64  // in bytes
@@ -308,7 +308,7 @@ type Stats struct {
 func (s *Service) Stats() Stats {
 	stats := Stats{Memory: s.memory.Taken(), Fired: s.fired.Load()}
 	topics := s.current()
-	if len(topics) == 0 {
+	if len(topics) == 0 || s.broker.Node.Term() == 0 {
 		return stats
 	}
 	late := s.overdueBefore(s.now())

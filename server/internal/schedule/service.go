@@ -1,5 +1,5 @@
-// Package schedule appends scheduled records to their topics when they are due, which is called firing them. It is
-// active only on the cluster's leader. docs/internals/scheduled-records.md has the design.
+// Package schedule appends scheduled records to their topics when they are due, which is called firing them. Every node
+// follows the schedule topics, but only the leader fires. docs/internals/scheduled-records.md has the design.
 //
 // The simulator runs this package, so the clock, goroutines and all waits go through a scheduler, and no mutex is held
 // during a wait: see docs/internals/simulated-server.md.
@@ -87,12 +87,11 @@ func (s *Service) run() {
 	b := s.broker
 	for tick := idleTick; b.Scheduler.Sleep(b.Limits.Stopping, tick) == nil; {
 		topics := s.current()
-		if len(topics) == 0 {
-			tick = idleTick
-			continue
+		now := int64(-1) // no record is due on a follower
+		tick = idleTick
+		if len(topics) > 0 && b.Node.Term() != 0 {
+			tick, now = cmp.Or(s.options.Tick, defaultTick), s.now()
 		}
-		tick = cmp.Or(s.options.Tick, defaultTick)
-		now := s.now()
 		for _, t := range topics {
 			if t.hasWork(now) {
 				s.enqueue(t)
@@ -101,12 +100,9 @@ func (s *Service) run() {
 	}
 }
 
-// current returns the schedule topics that this node serves, in a repeatable order, and discards the state of others.
+// current returns the schedule topics in a repeatable order, and discards the state of deleted ones.
 func (s *Service) current() (topics []*topic) {
-	var numbers []uint32
-	if s.broker.Node.Term() != 0 {
-		numbers = catalog.Schedules(s.broker.Catalog)
-	}
+	numbers := catalog.Schedules(s.broker.Catalog)
 	for _, number := range numbers {
 		topics = append(topics, s.topic(number))
 	}
@@ -117,7 +113,7 @@ func (s *Service) current() (topics []*topic) {
 	}
 	for _, number := range slices.Sorted(maps.Keys(s.topics)) {
 		// The topic may have been created since the list was made.
-		if _, exists := catalog.ScheduleOf(s.broker.Catalog, number); !exists || s.broker.Node.Term() == 0 {
+		if _, exists := catalog.ScheduleOf(s.broker.Catalog, number); !exists {
 			s.topics[number].discard()
 			delete(s.topics, number)
 		}
@@ -125,15 +121,15 @@ func (s *Service) current() (topics []*topic) {
 	return topics
 }
 
-var errDiscarded = errcode.New(errcode.NotLeader, "the leader has changed, or the schedule topic was deleted: retry")
+var errDiscarded = errcode.New(errcode.NotLeader, "the schedule topic was deleted, or this node is stopping: retry")
 
 // topic returns the state of the schedule topic with a partition, which is loaded in its first turn.
 func (s *Service) topic(number uint32) *topic {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.topics[number] == nil {
-		s.topics[number] = &topic{service: s, number: number, gate: gate{closed: true}, roundSize: maxRoundSize}
-		s.topics[number].book.waiting.unordered = true
+		s.topics[number] = &topic{service: s, number: number, roundSize: maxRoundSize}
+		s.topics[number].unload()
 	}
 	return s.topics[number]
 }

@@ -22,12 +22,15 @@ const (
 	readBytes = 256 << 10
 )
 
-// topic is the leader's state of one schedule topic. Only the task that has the topic's turn changes its book.
+// topic is a node's state of one schedule topic. Only the task that has the topic's turn changes its book.
 type topic struct {
-	service   *Service
-	number    uint32 // of its partition
-	inLine    bool   // it has a turn, or waits for one. Service.mu guards it
-	roundSize int    // how many records the next firing tries. Only the task with the turn uses it
+	service *Service
+	number  uint32 // of its partition
+	inLine  bool   // it has a turn, or waits for one. Service.mu guards it
+
+	// Only the task with the turn uses these.
+	roundSize int    // how many records the next firing tries
+	term      uint64 // the last one in which this node has confirmed that it leads
 
 	mu        sync.Mutex
 	book      book
@@ -98,29 +101,71 @@ func (t *topic) takeTurn() {
 	defer reader.Meter.Close()
 
 	t.mu.Lock()
-	readers, loaded, failure := t.readers, t.loaded, t.failure
+	readers, failure := t.readers, t.failure
 	t.readers = nil
 	t.mu.Unlock()
 	var err error
-	if !loaded { // a new leader may not know the latest records and permissions yet
-		_, err = b.ReadIndex(b.Limits.Stopping)
+	term := b.Node.Term()
+	if term != 0 && term != t.term { // a new leader may not know the latest records and permissions yet
+		if _, err = b.ReadIndex(b.Limits.Stopping); err == nil {
+			t.term = term
+		}
 	}
 	if err == nil {
-		_, err = t.catchUp(&reader)
-	}
-	if err == nil && !loaded {
-		t.change(t.book.waiting.restoreOrder)
+		_, err = t.follow(&reader)
 	}
 	readers.wake(err)
 	t.openGate(err)
 	if err == nil && b.Scheduler.Now().Before(failure.retryAt) {
 		return
 	}
-	if err == nil {
+	t.retryRefused()
+	if err == nil && term != 0 {
 		err = t.fire(&reader)
-		t.openGate(nil)
+		t.openGate(err)
 	}
 	t.noteOutcome(err)
+}
+
+// unload empties the book, and makes appends wait until it is loaded. The caller holds t.mu, unless t is new.
+func (t *topic) unload() {
+	t.book = book{waiting: index{unordered: true}}
+	t.loaded, t.gate.closed = false, true
+}
+
+// follow brings the book up to the end of the topic, and reports whether it has only added to it. If compaction has removed
+// records that the book had not seen, as after a long absence of the node, one may have been a tombstone, so it starts over.
+func (t *topic) follow(reader *broker.Caller) (continued bool, err error) {
+	if t.loaded {
+		unseen := broker.Span{From: t.book.next}
+		complete, err := t.catchUp(reader)
+		if !complete && err == nil { // it may only have skipped aborted records
+			unseen.End = t.book.next
+			complete, err = t.hasAllOffsets(reader, unseen)
+		}
+		if complete && err == nil {
+			return true, nil
+		}
+		if err != nil && t.book.next == unseen.From {
+			return false, err
+		}
+		t.change(t.unload)
+	}
+	if _, err := t.catchUp(reader); err != nil {
+		return false, err
+	}
+	t.change(func() {
+		t.book.waiting.restoreOrder()
+		t.loaded = true
+	})
+	return false, nil
+}
+
+// hasAllOffsets reports whether the topic has a record, which may be aborted, at each offset of a span.
+func (t *topic) hasAllOffsets(reader *broker.Caller, span broker.Span) (bool, error) {
+	missing := span.End - span.From
+	err := t.read(reader, span, nil, func(*batch.Record, bool) { missing-- })
+	return missing == 0, err
 }
 
 // noteOutcome remembers whether a turn has failed. It logs a failure only if the previous turn had another one.
@@ -144,7 +189,6 @@ func (t *topic) noteOutcome(err error) {
 func (t *topic) openGate(err error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.loaded = t.loaded || err == nil
 	if t.loaded {
 		t.gate.closed, err = false, nil
 	}
@@ -208,8 +252,7 @@ func (t *topic) charge(owner string) {
 	t.charged = memory
 }
 
-// catchUp brings the book up to the end of the topic. It reports whether it has seen a record at each new offset. If not,
-// compaction may have removed a tombstone before the book has seen it.
+// catchUp brings the book up to the end of the topic. It reports whether it has seen a record at each new offset.
 func (t *topic) catchUp(reader *broker.Caller) (complete bool, err error) {
 	topics := t.service.broker.Catalog
 	view, err := topics.View(t.number)

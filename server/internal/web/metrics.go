@@ -394,7 +394,7 @@ func collectScheduled(out metricSink, s schedule.Stats, memoryLimit int64) {
 		float64(s.Overdue))
 	out.counter("zue_schedule_fired_records_total",
 		"Scheduled records that this node has appended to their topics while it was the leader.", float64(s.Fired))
-	out.gauge("zue_schedule_memory_bytes", "Memory used by pending scheduled records; 0 on a follower.",
+	out.gauge("zue_schedule_memory_bytes", "Memory used by pending scheduled records.",
 		float64(s.Memory))
 	out.gauge("zue_schedule_memory_limit_bytes", "Memory limit for pending scheduled records.", float64(memoryLimit))
 }
