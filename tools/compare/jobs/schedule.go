@@ -116,7 +116,7 @@ func pending() {
 		leader, due := s.leader(), time.Now().Add(time.Second)
 		s.schedule(1, due)
 		check(s.producer.Flush(forever))
-		time.Sleep(time.Until(due) - 100*time.Millisecond)
+		time.Sleep(time.Until(due) - 500*time.Millisecond)
 		killed := time.Now()
 		s.nodes[leader].stop()
 		check(expect(time.Now().Before(due), "the leader was killed too late: the machine must be idle"))
