@@ -428,7 +428,8 @@ func (q *queue) settle(h Holder, d *Delivery) {
 		lockedEnd = locked.End
 	}
 	// If the read continued past the locked offsets, it has found no records there, so skip those offsets too.
-	q.dropGap(h, lockedEnd, readEnd, logStart)
+	// All locks there stay, even those of h: they are from other fetches, whose jobs may still be running.
+	q.dropGap(Holder{}, lockedEnd, readEnd, logStart)
 	if lockedEnd <= q.deliveredUpTo && q.deliveredUpTo < readEnd {
 		q.deliveredUpTo = readEnd
 		q.unsaved = true

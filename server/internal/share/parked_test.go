@@ -372,3 +372,17 @@ func TestOldDeadLettersMakeSpaceForThoseOfOtherPartitions(t *testing.T) {
 
 func noneDeleted(uint32) bool { return false }
 func allDeleted(uint32) bool  { return true }
+
+func TestReadPastTrimmedRecordsSparesRunningJobs(t *testing.T) {
+	s := newStory(t, 100)
+	s.take("a", 2)
+	require.NoError(t, s.ack("a", Ack{0, 1, Release}))
+
+	// The worker still runs job 1, when a trim comes between its next lock and the read.
+	d := s.acquire("a", 1).Deliveries
+	require.Equal(t, []Range{{0, 1, 2}}, d[0].Locked)
+	d[0].LogStart, d[0].ReadUpTo = 10, 10
+	s.commit(s.Settle("g", Holder{Name: "a"}, d))
+	require.NoError(t, s.ack("a", Ack{1, 2, Accept}))
+	require.Equal(t, []Failure{{0, 1, Expired}, {2, 10, Expired}}, s.failures())
+}
