@@ -7,7 +7,7 @@ import (
 	"iter"
 )
 
-// id is a hash of a scheduled record's id. Its 96 bits make a collision less likely than an undetected error of the memory.
+// id is a hash of a scheduled record's id. With 96 bits, a collision is less likely than an undetected memory error.
 type id [3]uint32
 
 // idSeeds are random, so that nobody can construct a collision. No order depends on them.

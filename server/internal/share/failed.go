@@ -239,8 +239,8 @@ func (m *Machine) Redrive(name string, partition uint32, ranges []Range) (c stat
 }
 
 // ForgetFailures lets an operator dismiss the records of a partition on which a share group has given up. If only is not
-// nil, it forgets the record at that offset, even if that waits for a retry. Otherwise it forgets those without a dead letter and, if deadLettered is true,
-// the others too. It returns their offsets.
+// nil, it forgets the record at that offset, even if that waits for a retry. Otherwise it forgets those without a dead
+// letter and, if deadLettered is true, the others too. It returns their offsets.
 func (m *Machine) ForgetFailures(
 	name string, partition uint32, deadLettered bool, only *uint64,
 ) (c statelog.Change, forgotten []Failure) {
@@ -248,8 +248,8 @@ func (m *Machine) ForgetFailures(
 	if q == nil {
 		return c, nil
 	}
-	// Failed records that were evicted from the list to save memory remain only as counts. Reset these too.
 	var spans []parkedSpan
+	// Failed records that were evicted from the list to save memory remain only as counts. Reset these too.
 	countsBefore := q.evictedFailures
 	switch {
 	case only != nil:

@@ -78,7 +78,7 @@ func (a *app) alterGroup(ctx context.Context, c *client.Client, group string, se
 	switch g, err := c.Group(ctx, group); {
 	case cli.IsCode(err, wire.CodeUnknownGroup):
 		a.Warn("group %q does not exist: the settings apply when it does", group)
-	case err == nil && g.Type != "share" && slices.ContainsFunc(slices.Collect(maps.Keys(settings)), isForQueues):
+	case err == nil && g.Type != api.ShareGroup && slices.ContainsFunc(slices.Collect(maps.Keys(settings)), isForQueues):
 		a.Warn("group %q is a consumer group, on which the settings of share groups have no effect", group)
 	}
 	if topic := settings["errors.deadletterqueue.topic.name"]; topic != "" {
