@@ -255,6 +255,9 @@ func (w *world) removeNodes(rng *stream) {
 	if leader.core.Remove(ids...) == nil {
 		w.stats.Removals++
 		w.tracef("%d: removes %v", leader.id, ids)
+		for _, x := range gone {
+			x.tenure.removedAt = leader.core.Status().LastIndex
+		}
 	}
 	leader.handleReady()
 }
@@ -292,8 +295,8 @@ func (w *world) addNode(leader, x *node) {
 	if err == nil {
 		w.stats.AddedNodes++
 	}
-	if err == nil && !x.mayVote && x.addedAfter == 0 {
-		x.addedAfter = leader.core.Status().CommitIndex
+	if err == nil && !x.mayVote && x.tenure.addedAfter == 0 {
+		x.tenure.addedAfter = leader.core.Status().CommitIndex
 	}
 	leader.handleReady()
 }

@@ -157,9 +157,9 @@ func (n *node) checkPromotion(p promoted, refusal error) {
 	if refusal != nil {
 		return
 	}
-	if p.CommitIndex < n.addedAfter {
+	if p.CommitIndex < n.tenure.addedAfter {
 		n.failRun("node %d is promoted with entries up to %d, although it was added after entry %d",
-			n.id, p.CommitIndex, n.addedAfter)
+			n.id, p.CommitIndex, n.tenure.addedAfter)
 	}
 	if p.Cluster == p.Former {
 		n.failRun("the promoted node %d has the id of its old cluster, whose nodes can therefore rejoin", n.id)

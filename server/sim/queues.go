@@ -345,6 +345,7 @@ func (n *node) applyAck(req *shareRequest, a heldJob, decision *shareDecision) {
 		decision.accepted = append(decision.accepted, j)
 	case share.Reject:
 		decision.rejected = append(decision.rejected, j)
+		n.reserve(decision, reservation{job: j}) // the receipt stays used up even if a redrive clears the outcome
 	case share.Release, share.Postpone:
 		// No worker may get the record until its retry delay has passed.
 		n.reserve(decision, reservation{job: j, until: n.now + req.leastDelay()})

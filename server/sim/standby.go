@@ -38,9 +38,16 @@ type siteRole struct {
 	// Until cutUntil, the link to its site drops all messages or, if starved is set, those with entries.
 	cutUntil time.Duration
 	starved  bool
+	tenure   tenure
+	standbyDisk
+}
+
+// tenure says where in the log the operator has added and removed a node.
+type tenure struct {
 	// addedAfter is the last entry that was committed before the node was first added as a standby.
 	addedAfter uint64
-	standbyDisk
+	// removedAt is the leader's last entry when the node was last removed.
+	removedAt uint64
 }
 
 // standbyDisk is what the checks remember about the current disk of a standby.
@@ -146,6 +153,8 @@ func (n *node) noteCompleteLog(s *core.Status) {
 		n.completeUpTo = 0
 	case !s.MembershipChanging: // a node that was removed and added again may not have saved that yet
 		n.completeUpTo = max(n.completeUpTo, s.Complete.CommitIndex)
+	case n.completeUpTo <= n.tenure.removedAt: // its disk may have only the removal, which ends the promise
+		n.completeUpTo = 0
 	}
 }
 
