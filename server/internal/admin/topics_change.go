@@ -101,7 +101,10 @@ func authorizeChange(c *broker.Caller, ch *catalog.Change) error {
 		}
 	}
 	permission := cmp.Or(changePermissions[ch.Op], api.PermissionAdmin)
-	if err := cmp.Or(c.CheckTopic(permission, ch.Name), bindSchedule(c, ch)); err != nil {
+	if err := c.CheckTopic(permission, ch.Name); err != nil {
+		return err
+	}
+	if err := bindSchedule(c, ch); err != nil {
 		return err
 	}
 	return c.AuditCheck(audit.CheckTopicChange(ch), permission, api.TopicResource, ch.Name)

@@ -22,7 +22,7 @@ import (
 
 const (
 	// One log entry fires up to maxRoundSize records. It takes no further one once they have maxRoundBytes.
-	maxRoundSize, maxRoundBytes = 4000, 2 << 20
+	maxRoundSize, maxRoundBytes = 10_000, 2 << 20
 	// maxRecordBytes limits a scheduled record, so that it fits into a log entry together with the others of its round.
 	maxRecordBytes = 5 << 20
 	// maxAttempts is how often one turn tries to append, while other appends get ahead of it.
@@ -65,7 +65,7 @@ func (t *topic) fire(reader *broker.Caller) error {
 
 	var r *round
 	var building time.Duration
-	defer t.change(func() { t.restUntil = b.Scheduler.Now().Add(building * 2 / 3) })
+	defer t.change(func() { t.restUntil = b.Scheduler.Now().Add(building) })
 	for range maxAttempts {
 		if r == nil {
 			writer.ReleaseStorage()

@@ -260,11 +260,7 @@ func (t *topic) catchUp(reader *broker.Caller) (complete bool, err error) {
 		return false, t.service.broker.Error(err)
 	}
 	schedule, _ := catalog.ScheduleOf(topics, t.number)
-	defer func() {
-		t.mu.Lock()
-		defer t.mu.Unlock()
-		t.charge(ownerOf(schedule))
-	}()
+	defer t.change(func() { t.charge(ownerOf(schedule)) })
 	// The last stable offset of a node that has lost its log can be below the book's.
 	book, stable := &t.book, max(view.LastStableOffset, t.book.stable)
 	if len(book.undecided) > 0 {
@@ -277,11 +273,9 @@ func (t *topic) catchUp(reader *broker.Caller) (complete bool, err error) {
 			return false, err
 		}
 	}
-	t.mu.Lock()
 	if stable > book.stable {
-		book.settle(stable)
+		t.change(func() { book.settle(stable) })
 	}
-	t.mu.Unlock()
 
 	missing := view.End - min(book.next, view.End)
 	for _, span := range []broker.Span{{End: stable, Committed: true}, {End: view.End}} {
@@ -298,9 +292,7 @@ func (t *topic) catchUp(reader *broker.Caller) (complete bool, err error) {
 		if err != nil {
 			return false, err
 		}
-		t.mu.Lock()
-		book.next = max(book.next, span.End)
-		t.mu.Unlock()
+		t.change(func() { book.next = max(book.next, span.End) })
 	}
 	return missing == 0, nil
 }
