@@ -17,6 +17,8 @@ type Rules struct {
 	MaxBytes, MaxCompressedRecord int
 	// KeyRequired refuses records with the null key.
 	KeyRequired bool
+	// ForbiddenHeader, unless it is empty, refuses a batch in which a record has a header with this key, ignoring case.
+	ForbiddenHeader string
 	// Earliest and Latest bound the timestamps of records that have one.
 	Earliest, Latest int64
 	// AppendTime, if not 0, becomes the timestamp of all records, as with message.timestamp.type=LogAppendTime.
@@ -103,6 +105,7 @@ func MarkAppendTime(body []byte) {
 var (
 	ErrNoKey     = errors.New("the topic is compacted, so each record needs a key")
 	ErrTimestamp = errors.New("invalid timestamp")
+	ErrHeader    = errors.New("forbidden header")
 )
 
 // RecordsError reports the records for which a batch was rejected. It wraps [ErrTimestamp] if any of them has an

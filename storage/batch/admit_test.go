@@ -31,6 +31,21 @@ func TestAdmitRefusesRecords(t *testing.T) {
 	require.Equal(t, []RefusedRecord{{0, true, 0}, {2, false, 9}, {3, false, 21}}, err.(*RecordsError).Records)
 }
 
+func TestAdmitRefusesAHeader(t *testing.T) {
+	rules := NoRules(1000)
+	for _, codec := range []Codec{CodecNone, CodecGzip} {
+		for key, want := range map[string]error{"at": ErrHeader, "AT": ErrHeader, "as": nil, "att": nil, "": nil} {
+			r := Record{Key: []byte("at"), Headers: []RecordHeader{{Key: []byte("h"), Value: []byte("at")}, {Key: []byte(key)}}}
+			rules.ForbiddenHeader = "at"
+			_, err := framed(t, codec, Record{}, r).Admit(rules)
+			require.ErrorIs(t, err, want, key)
+			rules.ForbiddenHeader = ""
+			_, err = framed(t, codec, r).Admit(rules)
+			require.NoError(t, err, key)
+		}
+	}
+}
+
 func TestAdmitLimitsCompressedRecords(t *testing.T) {
 	r := Record{Value: make([]byte, 500)}
 	rules := NoRules(1000)

@@ -1,6 +1,7 @@
 package batch
 
 import (
+	"bytes"
 	"fmt"
 	"math"
 )
@@ -123,7 +124,7 @@ func (c *checker) checkRecords(records []byte, h Header) error {
 		if r.end < 0 {
 			// The fast path cannot handle this record.
 			var err error
-			if r, err = checkRecord(records, at, c.Lenient); err != nil {
+			if r, err = checkRecord(records, at, &c.Rules); err != nil {
 				return fmt.Errorf("%w: record %d, at byte %d of the records", err, i, at)
 			}
 		}
@@ -181,16 +182,16 @@ func fastCheckRecord(b []byte, at int) checkedRecord {
 	return checkedRecord{timestampDelta: timestampDelta, offsetDelta: offsetDelta, end: end, hasKey: keyLength >= 0}
 }
 
-// checkRecord validates the encoding and size of the record at b[at:]. If lenient is true, it ignores the record's
-// attributes. The error wraps ErrMalformed, ErrUnsupported or ErrTooLarge.
-func checkRecord(b []byte, at int, lenient bool) (r checkedRecord, err error) {
+// checkRecord validates the encoding, size and headers of the record at b[at:]. Lenient rules ignore the record's
+// attributes. The error wraps ErrMalformed, ErrUnsupported, ErrTooLarge or ErrHeader.
+func checkRecord(b []byte, at int, rules *Rules) (r checkedRecord, err error) {
 	n, at := varint32(b, at)
 	if at < 0 || n < 1 || n > int64(len(b)-at) {
 		return r, ErrMalformed
 	}
 	r.end = at + int(n)
 	b = b[:r.end]
-	if b[at] != 0 && !lenient {
+	if b[at] != 0 && !rules.Lenient {
 		return r, ErrUnsupported // an attribute: none are defined
 	}
 	r.timestampDelta, at = varint(b, at+1)
@@ -208,8 +209,11 @@ func checkRecord(b []byte, at int, lenient bool) (r checkedRecord, err error) {
 		return r, fmt.Errorf("%w: %d headers, but at most %d are allowed", ErrTooLarge, headerCount, MaxHeaders)
 	}
 	for range headerCount {
-		_, at = checkField(b, at, notNull)  // the header's key
-		_, at = checkField(b, at, nullable) // its value
+		length, end := checkField(b, at, notNull) // the header's key
+		if length > 0 && length == len(rules.ForbiddenHeader) && bytes.EqualFold(b[end-length:end], []byte(rules.ForbiddenHeader)) {
+			return r, ErrHeader
+		}
+		_, at = checkField(b, end, nullable) // its value
 	}
 	if at != r.end {
 		return r, ErrMalformed

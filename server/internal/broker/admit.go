@@ -152,9 +152,9 @@ func (ad *Admission) checkBody(b *Batch, policy *catalog.Policy) (err error) {
 	rules.Imported = ad.kind == Import
 	rules.Transactional = ad.kind == inTransaction
 	rules.MaxListed = maxListedRecords - ad.listed // the limit applies to the whole request
-	// Admit validates the records. It may rewrite the batch's header, and then updates the checksum.
+	// This validates the records. It may rewrite the batch's header, and then updates the checksum.
 	f := batch.Framed{Body: b.Body, Checksum: b.Checksum}
-	if b.MaxTimestamp, err = f.Admit(rules); err != nil {
+	if b.MaxTimestamp, err = ad.admitRecords(b, &f, rules); err != nil {
 		return c.broker.Error(fmt.Errorf("append batch: %w", err))
 	}
 	b.Checksum = f.Checksum

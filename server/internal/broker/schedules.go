@@ -1,8 +1,14 @@
 package broker
 
 import (
+	"errors"
+	"strings"
+
+	"github.com/zue-log/zue/internal/scheduled"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/server/internal/errcode"
+	"github.com/zue-log/zue/storage/batch"
 )
 
 // ScheduleCheck validates a well-formed batch for the schedule topic with a partition, and may wait. It reports whether
@@ -22,6 +28,24 @@ func isSchedule(b *Broker, partition uint32, policy *catalog.Policy) bool {
 	}
 	_, is := catalog.ScheduleOf(b.Catalog, partition)
 	return is
+}
+
+// admitRecords is [batch.Framed.Admit], except that it refuses a scheduled record in an ordinary topic, where it would be
+// early. Imports and the copies of schedule topics may have such records.
+func (ad *Admission) admitRecords(b *Batch, f *batch.Framed, rules batch.Rules) (maxTimestamp int64, err error) {
+	if !b.scheduled && !rules.Imported {
+		rules.ForbiddenHeader = scheduled.AtHeader
+	}
+	if maxTimestamp, err = f.Admit(rules); !errors.Is(err, batch.ErrHeader) {
+		return maxTimestamp, err
+	}
+	name := ad.caller.broker.TopicName(&b.To) // only now, because the lookup takes a lock
+	if !strings.HasSuffix(name, api.ScheduleSuffix) {
+		return 0, errcode.New(errcode.InvalidRecord, "a record with the header %s would be visible in %s at once: "+
+			"to schedule it, write it to %[2]s%s", scheduled.AtHeader, name, api.ScheduleSuffix)
+	}
+	rules.ForbiddenHeader = ""
+	return f.Admit(rules)
 }
 
 // hold reserves what a valid batch needs until its append is complete.

@@ -10,6 +10,7 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/zue-log/zue/internal/scheduled"
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/replication/partition"
 	"github.com/zue-log/zue/replication/statelog"
@@ -253,10 +254,12 @@ func (o *deadLetterBuilder) add(l share.DeadLetter) error {
 }
 
 // isReserved reports whether a header's key begins with "__dlq.", so that it could be mistaken for a header that the
-// server adds to dead letters. The comparison ignores case, as some consumers do.
+// server adds to dead letters. The comparison ignores case, as some consumers do. The time of a scheduled record, which an
+// imported one can have, is reserved too, because the dead-letter topic would refuse it.
 func isReserved(h batch.RecordHeader) bool {
 	n := len(reservedHeader)
-	return len(h.Key) >= n && bytes.EqualFold(h.Key[:n], []byte(reservedHeader))
+	return len(h.Key) >= n && bytes.EqualFold(h.Key[:n], []byte(reservedHeader)) ||
+		bytes.EqualFold(h.Key, []byte(scheduled.AtHeader))
 }
 
 // headers returns Kafka's __dlq.errors.* headers, which say where a failed record came from and why it failed.

@@ -43,7 +43,7 @@ var (
 			"or reaches the delivery limit.",
 		kind:  Text,
 		parse: parseDeadLetterTopic,
-		want:  "empty, or the name of a topic that does not begin with __, and is no schedule topic",
+		want:  "empty, or the name of a topic that does not begin with __, and is not a schedule topic",
 	}
 	shareReset = &settingRule{
 		name:         "share.auto.offset.reset",

@@ -222,6 +222,28 @@ func TestAppendsAreValidatedForTheTarget(t *testing.T) {
 	require.Zero(t, f.list("").Schedule.Pending)
 }
 
+func TestOnlyScheduleTopicsAndTheirCopiesAcceptATime(t *testing.T) {
+	f := start(t, 1)
+	const mirror = "east." + schedule
+	_, err := kadm.NewClient(f.kafka).CreateTopic(t.Context(), 1, -1, map[string]*string{api.ScheduleSetting: new("false")}, mirror)
+	require.NoError(t, err)
+	for topic, want := range map[string]error{"jobs": kerr.InvalidRecord, mirror: nil} {
+		r := in(time.Hour, "id", strings.Repeat("compressible", 100))
+		r.Topic = topic
+		require.ErrorIs(t, f.kafka.ProduceSync(t.Context(), r).FirstErr(), want, topic)
+	}
+	refusal := f.Want(http.StatusUnprocessableEntity, "POST /v1/topics/jobs/records",
+		`{"records":[{"value":"early","headers":[{"key":"Zue-Schedule-At","value":"2100-01-05T10:00Z"}]}]}`)
+	require.Contains(t, refusal, "write it to "+schedule)
+
+	require.NoError(t, servertest.ConfigureGroup(t, f.kafka, "errors.deadletterqueue.topic.name=jobs",
+		"errors.deadletterqueue.copy.record.enable=true"))
+	f.Want(http.StatusNoContent, "DELETE /v1/topics/"+mirror, "")
+	f.Want(http.StatusOK, "POST /v1/deleted-topics/"+mirror+"/undelete", `{"as":"copy"}`)
+	f.Settle(http.StatusOK, "reject", "", f.Receive("copy", 1, "10s")[0])
+	require.Len(t, f.fired(), 1, "the time must not keep the dead letter from being written")
+}
+
 func TestAScheduleTopicIsNoQueue(t *testing.T) {
 	f := start(t, 1)
 	f.send(in(time.Hour, "a", "early"))

@@ -72,7 +72,7 @@ func (s *scheduling) parseFlags(cmd *cobra.Command, topic string) (err error) {
 	case s.enabled && isSchedule:
 		return program.Usagef("%s is a schedule topic: with --at or --delay, name its target, %s", topic, target)
 	case !isSchedule && slices.ContainsFunc(headers, isTime):
-		return program.Usagef("--header %s: has no effect outside a schedule topic: use --at or --delay", scheduled.AtHeader)
+		return program.Usagef("--header %s: is only for schedule topics: use --at or --delay", scheduled.AtHeader)
 	case !cli.Given(cmd, "at"):
 		return nil
 	}

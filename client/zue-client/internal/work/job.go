@@ -203,7 +203,7 @@ func (w *queueWorker) handleFailure(ctx context.Context, j *job, cause error) er
 		if streak.outage {
 			reason = "the job is not to blame"
 		}
-		w.app.Warn("%v: %v: %s, so this delivery does not count without --count-all-failures", j, cause, reason)
+		w.app.Warn("%v: %v: %s, so this delivery is not counted (--count-all-failures would count it)", j, cause, reason)
 		return w.postpone(ctx, j, max(j.backoff, streak.delay()))
 	case j.lastAttempt:
 		w.app.Warn(`%v: %v in delivery %d, the last one: the record is dropped or becomes a dead letter; `+
