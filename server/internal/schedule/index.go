@@ -5,6 +5,8 @@ import (
 	"container/heap"
 	"hash/maphash"
 	"iter"
+
+	"github.com/zue-log/zue/server/internal/top"
 )
 
 // id is a hash of a scheduled record's id. With 96 bits, a collision is less likely than an undetected memory error.
@@ -232,6 +234,22 @@ func (x *index) dueBy(now int64, n int) (due []entry) {
 		consider(2*i + 2)
 	}
 	return due
+}
+
+// collect adds the entries after a position to a list, from index i of the heap down. It skips the branches that are too late
+// for the list.
+func (x *index) collect(list *top.List[entry], after position, i int) {
+	if i >= x.heap.len {
+		return
+	}
+	if e := x.heap.at(i); after.before(e.position) {
+		if !x.unordered && !list.Wants(*e) {
+			return
+		}
+		list.Add(*e)
+	}
+	x.collect(list, after, 2*i+1)
+	x.collect(list, after, 2*i+2)
 }
 
 // candidate is the position of an entry, with its index in the heap.

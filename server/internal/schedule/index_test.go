@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/zue-log/zue/internal/scheduled"
+	"github.com/zue-log/zue/server/internal/top"
 	"github.com/zue-log/zue/storage/batch"
 )
 
@@ -35,6 +36,11 @@ func TestIndexAgainstAMap(t *testing.T) {
 		due := slices.DeleteFunc(slices.SortedFunc(maps.Values(model), compareEntries), func(e entry) bool { return e.at > now })
 		require.Equal(t, len(due), x.countBefore(now+1, 0))
 		require.Zero(t, slices.CompareFunc(due[:min(n, len(due))], x.dueBy(now, n), compareEntries), "step %d", step)
+
+		after, page := position{now, step / 2}, top.New(n, compareEntries)
+		x.collect(page, after, 0)
+		later := slices.DeleteFunc(slices.Collect(maps.Values(model)), func(e entry) bool { return !after.before(e.position) })
+		require.Zero(t, slices.CompareFunc(top.Of(later, n, compareEntries), page.Sorted(), compareEntries), "step %d", step)
 	}
 	require.Empty(t, x.heap.pages)
 	require.Len(t, x.slots, minSlots)

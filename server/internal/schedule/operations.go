@@ -213,13 +213,8 @@ func (t *topic) page(q *api.ScheduledQuery) []entry {
 	after := position{at: -1}
 	_, _ = fmt.Sscanf(q.After, "%d-%d", &after.at, &after.offset) // it is empty, or its pattern was checked
 	first := top.New(q.Limit+1, compareEntries)
-	for _, x := range []*index{&t.book.waiting, &t.book.held} {
-		for e := range x.heap.all() {
-			if after.before(e.position) {
-				first.Add(e)
-			}
-		}
-	}
+	t.book.waiting.collect(first, after, 0)
+	t.book.held.collect(first, after, 0)
 	return first.Sorted()
 }
 
