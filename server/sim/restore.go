@@ -84,13 +84,21 @@ func (b *bucketService) beforeLastDeletion() (t restoreTarget) {
 		if p.deletionIndex <= t.index {
 			continue
 		}
-		for _, topic := range b.topicsAt(p.deletionIndex - 1).topics {
-			if slices.Contains(topic.Partitions, p.number) {
-				t.DeletionOf, t.index = topic.Name, p.deletionIndex-1
-			}
+		if name := deletedName(b.world, p); name != "" {
+			t.DeletionOf, t.index = name, p.deletionIndex-1
 		}
 	}
 	return t
+}
+
+// deletedName returns the name that the topic of a deleted partition had, or "" if the model does not know it.
+func deletedName(w *world, p *partition) string {
+	for _, topic := range w.topicsAt(p.deletionIndex - 1).topics {
+		if slices.Contains(topic.Partitions, p.number) {
+			return topic.Name
+		}
+	}
+	return ""
 }
 
 // restored describes a restore from a backup: the log that was downloaded, the plan of which objects to use, the new
@@ -143,7 +151,15 @@ func (b *bucketService) checkRestore(objects store, t restoreTarget) {
 	outside := r.plan != nil && r.plan.TargetInBaseBackup
 	if t.DeletionOf != "" {
 		// The target is the moment before a topic was deleted.
-		outside = !covers(b.listContents(objects).Ranges(), t.index, t.index+1)
+		ranges := b.listContents(objects).Ranges()
+		outside = !covers(ranges, t.index, t.index+1)
+		// Until that deletion is uploaded, the backup's last one can be that of an earlier topic with the name.
+		uploaded := slices.ContainsFunc(ranges, func(r repository.Range) bool { return r.End.Index > t.index })
+		if !uploaded && err == nil && slices.ContainsFunc(b.partitions, func(p *partition) bool {
+			return p.deletionIndex == r.End.Index+1 && deletedName(b.world, p) == t.DeletionOf
+		}) {
+			t.index = r.End.Index
+		}
 	}
 	// A delayed upload can bring back the manifest of an expired base backup whose segments are already deleted. A
 	// restore from it may fail.
